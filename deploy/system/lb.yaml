@@ -21,9 +21,11 @@ rules:
 # To create a cluster, run `tidegate init --shared-config --start` on the first host. `tidegate invite` then prints the
 # `tidegate join` command for another host. Both `init` and `join` replace this file.
 
-# Example: a manually configured cluster that shares limits and health checks. Each node lists some of its peers.
+# Example: a manually configured cluster that shares limits and health checks. Each node lists some of its peers,
+# and has a copy of the file that `tidegate keys generate` creates.
 # cluster:
 #   enabled: true
 #   bind_addr: "0.0.0.0:9090"
 #   state_dir: /var/lib/tidegate
 #   peers: ["10.0.0.2:9090"]
+#   keys_file: cluster.keys

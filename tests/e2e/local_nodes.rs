@@ -30,7 +30,7 @@ configure() {
 admin: { listen: "$3", token_file: secret }
 shutdown_timeout: 100ms
 rules: [{ listen: "127.0.0.1:0", protocol: http, routes: [{ respond: { status: 200 } }] }]
-cluster: { node_name: $2, bind_addr: "127.0.0.1:0", state_dir: state }
+cluster: { node_name: $2, secret: secret-of-$2-0123456789abcdef0123456789, bind_addr: "127.0.0.1:0", state_dir: state }
 END
 }
 start() {

@@ -7,6 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use tidegate_test_support::cluster::SECRET;
+
 use crate::process::{ChildProcess, CpuSet};
 use crate::servers::{WorkDir, free_address, wait_for_listener};
 use crate::{BoxError, http1};
@@ -77,6 +79,7 @@ impl Drop for MetricsScraper {
 
 fn cluster_config(name: &str, gossip: SocketAddr, peer: SocketAddr) -> String {
     format!(
-        "cluster:\n  enabled: true\n  bind_addr: \"{gossip}\"\n  peers: [\"{peer}\"]\n  node_name: {name}\n"
+        "cluster:\n  enabled: true\n  bind_addr: \"{gossip}\"\n  peers: [\"{peer}\"]\n  node_name: {name}\n  \
+         secret: {SECRET}\n"
     )
 }

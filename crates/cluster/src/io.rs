@@ -66,6 +66,8 @@ pub struct Setup {
     pub traffic_cap: u64,
     /// Whether public addresses may be used although gossip is plaintext.
     pub allow_public: bool,
+    /// Whether plaintext from a non-member is accepted only if it is a seed or a saved member.
+    pub only_known_peers: bool,
     /// Gossip encryption keys. Without them, gossip is plaintext.
     pub keys: Option<Arc<Keyring>>,
     /// A node with keys also accepts and sends plaintext until this time, in Unix milliseconds.
@@ -101,6 +103,7 @@ impl Setup {
             profile: Profile::Lan,
             traffic_cap: 3 << 20,
             allow_public: false,
+            only_known_peers: false,
             keys: None,
             plaintext_until: 0,
             unix_ms: 0,

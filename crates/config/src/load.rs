@@ -198,7 +198,9 @@ impl Draft {
         let (mut tree, files) =
             documents::parse(texts).map_err(|errors| ConfigErrors::new(name, errors))?;
         variables::substitute(&mut tree, environment);
-        Draft::check(tree, files, name)
+        let mut draft = Draft::check(tree, files, name)?;
+        draft.file.default_cluster_secret(environment);
+        Ok(draft)
     }
 
     /// Checks and deserializes a tree whose variables are already substituted.
@@ -280,7 +282,7 @@ impl Source {
         dir: &Path,
         copies: &FileCopies,
     ) -> Result<Loaded, ConfigErrors> {
-        parse_texts(self.texts().clone(), name, dir, &|name| self.variable(name), copies)
+        parse_texts(self.texts().clone(), name, dir, &|name| self.variable_to_load(name), copies)
     }
 
     /// Masks this configuration's secrets in the present and future errors of `draft`.

@@ -5,6 +5,7 @@
 use std::fs;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -175,14 +176,14 @@ fn member_address(node: &Node, name: &str) -> String {
     alive_member.and_then(|member| member["address"].as_str()).unwrap_or_default().to_owned()
 }
 
-/// Runs `tidegate init` on `host` and returns the configuration that it writes.
-fn run_init(host: &Host, arguments: &[&str]) -> String {
-    let directory = tempfile::tempdir().unwrap();
-    let file = directory.path().join("lb.yaml");
-    host.run_inside(|| {
-        run(Command::new(binary()).arg("init").arg(&file).args(arguments), DEFAULT_TIMEOUT)
-    });
-    fs::read_to_string(file).unwrap()
+/// Runs `tidegate init` on `host` and returns the configuration that it writes. The first call
+/// creates the key file in `dir`, and later calls use it.
+fn run_init(host: &Host, dir: &Path, arguments: &[&str]) -> String {
+    let (file, keys) = (dir.join("lb.yaml"), dir.join("cluster.keys"));
+    let mut init = Command::new(binary());
+    init.args(["init", "--force"]).arg(&file).args(arguments);
+    host.run_inside(|| run(&mut init, DEFAULT_TIMEOUT));
+    fs::read_to_string(file).unwrap().replace("cluster.keys", keys.to_str().unwrap())
 }
 
 #[test]
@@ -191,8 +192,9 @@ fn configs_from_init_form_a_cluster() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut lan = Lan::new();
     let hosts = [lan.add_host(1), lan.add_host(2)];
-    let first = run_init(&hosts[0], &["--cluster", "--node-name", "lb1"]);
-    let second = run_init(&hosts[1], &["--join", "10.0.0.1", "--node-name", "lb2"]);
+    let dir = tempfile::tempdir().unwrap();
+    let first = run_init(&hosts[0], dir.path(), &["--cluster", "--node-name", "lb1"]);
+    let second = run_init(&hosts[1], dir.path(), &["--join", "10.0.0.1", "--node-name", "lb2"]);
     // No host has a default route. The first names no peer, but it has only one address to choose.
     let [first_host, second_host] = hosts;
     let nodes =
@@ -201,7 +203,7 @@ fn configs_from_init_form_a_cluster() {
         nodes.iter().all(|node| node.sees_alive(&["lb1", "lb2"])).then_some(())
     });
     assert_eq!(member_address(&nodes[1], "lb1"), "10.0.0.1:9090");
-    // Over plaintext gossip, a request to close connections behaves the same way as a ban.
+    // A request to close connections succeeds without any further setup.
     let admin = format!("http://{}", nodes[1].admin);
     let kill = ["connections", "kill", "--client", "203.0.113.7", "--admin", &admin];
     let stdout = second_host.run_inside(|| run(Command::new(binary()).args(kill), DEFAULT_TIMEOUT));
@@ -220,12 +222,13 @@ fn multihomed_seed_advertises_the_address_its_peer_used() {
     ip(&["-n", "tge2e-lan-1", "address", "add", "192.168.56.1/24", "dev", "other0"]);
     ip(&["-n", "tge2e-lan-1", "link", "set", "other0", "up"]);
     ip(&["-n", "tge2e-lan-1", "link", "set", "other1", "up"]);
-    let file = run_init(&host, &["--cluster", "--node-name", "lb1"]);
+    let dir = tempfile::tempdir().unwrap();
+    let file = run_init(&host, dir.path(), &["--cluster", "--node-name", "lb1"]);
     let first = Node::start(host, "lb1", &file);
     first.wait_ready();
     assert_eq!(member_address(&first, "lb1"), "127.0.0.1:9090");
     let host = lan.add_host(2);
-    let second = run_init(&host, &["--join", "10.0.0.1", "--node-name", "lb2"]);
+    let second = run_init(&host, dir.path(), &["--join", "10.0.0.1", "--node-name", "lb2"]);
     let nodes = [first, Node::start(host, "lb2", &second)];
     wait_until("both nodes see each other", DEFAULT_TIMEOUT, || {
         nodes.iter().all(|node| node.sees_alive(&["lb1", "lb2"])).then_some(())

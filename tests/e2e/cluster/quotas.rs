@@ -81,7 +81,7 @@ fn start_cluster(size: usize) -> TestCluster {
     let ips = vec![Ipv4Addr::LOCALHOST; size];
     let backend = Backend::http("b1");
     let upstream = backend.address();
-    let mut cluster = TestCluster::without_nodes(&ips, Gossip::Plaintext, vec![backend]);
+    let mut cluster = TestCluster::without_nodes(&ips, Gossip::Encrypted, vec![backend]);
     cluster.launch(|listen, cluster_section| {
         format!(
             r#"shutdown_timeout: 3s

@@ -69,7 +69,8 @@ fn packages_work_from_install_to_purge() {
 fn check_cluster_join(container: &SystemdContainer) {
     let seed = "admin: { listen: \"127.0.0.2:9900\" }
 rules: [{ listen: \"127.0.0.2:8081\", backends: [\"127.0.0.1:1\"], health_check: { type: none } }]
-cluster: { bind_addr: \"127.0.0.2:9091\", node_name: seed }";
+cluster: { bind_addr: \"127.0.0.2:9091\", node_name: seed, keys_file: cluster.keys }";
+    container.exec("tidegate keys generate --file /root/cluster.keys");
     container.exec(&format!(
         "echo '{seed}' > /root/seed.yaml; systemd-run --unit seed tidegate run /root/seed.yaml"
     ));
@@ -78,10 +79,10 @@ cluster: { bind_addr: \"127.0.0.2:9091\", node_name: seed }";
     for word in ["init", "restart"] {
         let command = commands.next().unwrap();
         assert!(command.contains(word), "{command}");
-        container.exec(&command.replace("10.0.0.1", "127.0.0.2:9091"));
+        container.exec(&format!("cd /root; {}", command.replace("10.0.0.1", "127.0.0.2:9091")));
     }
     container.wait_until("both are members", "test $(tidegate members | grep -c ' alive ') = 2");
-    container.exec("systemctl stop seed");
+    container.exec("systemctl stop seed; rm /etc/tidegate/cluster.keys");
 }
 
 /// Configuration errors are reported, and neither a reload nor a restart takes the node down.

@@ -13,6 +13,7 @@ use std::time::Duration;
 use serde_json::Value;
 use tempfile::TempDir;
 use tidegate_admin::Client;
+use tidegate_test_support::cluster::with_secret;
 
 use super::host::Host;
 use super::{binary, cpu_time, free_port, signal, wait_until};
@@ -260,7 +261,7 @@ impl Drop for Node {
 }
 
 fn with_admin(admin: SocketAddr, config_text: &str) -> String {
-    format!("admin: {{ listen: \"{admin}\" }}\n{config_text}")
+    format!("admin: {{ listen: \"{admin}\" }}\n{}", with_secret(config_text))
 }
 
 /// Starts `tidegate run` in `directory`, and appends its output to the file `log` there.

@@ -62,6 +62,8 @@ impl<N: Borrow<Node>> TestCluster<N> {
         );
         if let Some(keys) = &self.keys {
             section += &format!("  keys_file: {:?}\n", keys.path().join(KEYS_FILE_NAME));
+        } else {
+            section += "  insecure: true\n";
         }
         section
     }

@@ -71,7 +71,7 @@ fn cross_month_end(end: &str, days: i64) {
 
 fn stopped_cluster() -> TestCluster<UpgradableNode> {
     let mut cluster =
-        TestCluster::without_nodes(&[Ipv4Addr::LOCALHOST; 3], Gossip::Plaintext, Vec::new());
+        TestCluster::without_nodes(&[Ipv4Addr::LOCALHOST; 3], Gossip::Encrypted, Vec::new());
     for (index, name) in NODE_NAMES.iter().enumerate() {
         // `TIDEGATE_BIN` may be a static binary, which cannot load libfaketime.
         let program = Path::new(env!("CARGO_BIN_EXE_tidegate"));

@@ -2,6 +2,8 @@
 
 mod calendar_months;
 mod cluster;
+mod cluster_key;
+mod cluster_secret;
 mod concurrent;
 mod discovery;
 mod dns;

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::{fs, thread};
 
 use serde_json::Value;
+use tidegate_test_support::cluster::with_secret;
 
 use super::{TIMEOUT, UpgradableNode, get, wait_until};
 use crate::harness::server::free_loopback_addr;
@@ -83,7 +84,7 @@ fn upgrade_warns_about_edits_that_the_file_watcher_has_reloaded() {
     let (node, _) = start("", OVERRIDE);
     let config = fs::read_to_string(node.config_path()).unwrap().replace("300d", "1h");
     let cluster = format!("cluster: {{ node_name: n, bind_addr: '{}' }}", free_loopback_addr());
-    fs::write(node.path("edited"), format!("{config}\n{cluster}\n")).unwrap();
+    fs::write(node.path("edited"), with_secret(&format!("{config}\n{cluster}\n"))).unwrap();
     fs::rename(node.path("edited"), node.config_path()).unwrap();
     wait_until("the edit is reloaded", TIMEOUT, || {
         node.status()["config"]["warnings"].to_string().contains("window changes").then_some(())

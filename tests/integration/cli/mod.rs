@@ -770,6 +770,7 @@ fn init_warns_about_unreachable_members_and_still_writes_the_file() {
     let reachable = reachable.local_addr().unwrap();
     // The port is reserved but has no listener.
     let closed_port = ports::free_port([127, 0, 0, 1].into());
+    run_in("keys generate", dir.path(), "");
     let args = format!("init --join {reachable} --join 127.0.0.1:{closed_port}");
     let (code, printed, error) = run_in(&args, dir.path(), "");
     assert!(code == Some(0) && printed.contains("wrote lb.yaml"), "{printed}{error}");
@@ -892,4 +893,21 @@ fn store_command_with_a_new_field_asks_to_upgrade_an_old_node() {
     let output = run("api-keys set --store a --id 0123456789ab --set expires=never", address);
     assert_eq!(output.status.code(), Some(1));
     assert!(text(&output.stderr).contains("upgrade it first"), "{output:?}");
+}
+
+#[test]
+fn keys_generate_creates_missing_secrets_and_keeps_existing_ones() {
+    let dir = tempfile::tempdir().unwrap();
+    let generate = || run_in("keys generate --if-needed --with-token token", dir.path(), "");
+    let read =
+        || ["cluster.keys", "token"].map(|name| std::fs::read(dir.path().join(name)).unwrap());
+    assert_eq!(generate().0, Some(0));
+    let first = read();
+    assert_eq!(generate().1, "kept cluster.keys\nkept the admin token token\n");
+    assert_eq!(read(), first);
+    std::fs::remove_file(dir.path().join("token")).unwrap();
+    assert_eq!(generate().0, Some(0));
+    assert!(read()[0] == first[0] && read()[1] != first[1]);
+    std::fs::write(dir.path().join("cluster.keys"), "").unwrap();
+    assert!(generate().2.contains("the file has no key"));
 }

@@ -173,7 +173,7 @@ async fn plaintext_gossip_status_explains_how_to_enable_encryption() {
     let backend = Backend::echo().await;
     let host = unique_host();
     let rules = web_rule(host, &backends_yaml(&[&backend]));
-    let text = format!("{rules}cluster: {{ bind_addr: \"{host}:9090\" }}\n");
+    let text = format!("{rules}cluster: {{ bind_addr: \"{host}:9090\", insecure: true }}\n");
     let server = TestNode::start(host, &text).await;
     let gossip = server.get_json::<Status>("/api/v1/status").await.gossip.unwrap();
     assert!(!gossip.authenticated && gossip.keys.is_empty());

@@ -7,6 +7,7 @@ use tidegate_admin::api_types::Rules;
 use tidegate_config as config;
 use tidegate_net::socket_registry::Transport::{self, Tcp, Udp};
 use tidegate_node::{Node, ReloadOutcome};
+use tidegate_test_support::cluster::SECRET;
 
 use crate::node::world::{unique_host, wait_until};
 
@@ -28,7 +29,7 @@ async fn registry_follows_startup_reloads_and_shutdown() {
         let text = format!(
             "workers: {WORKERS}
 admin: {{ listen: \"{host}:9900\", health_endpoint: \"{host}:9901\" }}
-cluster: {{ node_name: n1, bind_addr: \"{host}:9090\" }}
+cluster: {{ node_name: n1, secret: {SECRET}, bind_addr: \"{host}:9090\" }}
 rules: [{{ name: web, listen: {listen:?}, protocol: http, routes: [{{ respond: 200 }}] }}]
 "
         );

@@ -10,6 +10,7 @@ use serde::de::DeserializeOwned;
 use tidegate_admin::{Client, Target};
 use tidegate_config as config;
 use tidegate_node::{MemorySource, Node};
+use tidegate_test_support::cluster::with_secret;
 use tidegate_test_support::ports::probe_tcp;
 pub(crate) use tidegate_test_support::wait::wait_until_async as wait_until;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -101,7 +102,7 @@ impl TestNode {
     }
 
     fn full_config(host: Ipv4Addr, config_body: &str) -> String {
-        format!("workers: 2\nadmin: {{ listen: \"{host}:9900\" }}\n{config_body}")
+        format!("workers: 2\nadmin: {{ listen: \"{host}:9900\" }}\n{}", with_secret(config_body))
     }
 
     /// Writes another configuration and reloads it.

@@ -11,6 +11,7 @@ use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
+use tidegate_test_support::cluster::SECRET;
 use tidegate_test_support::ports;
 use tidegate_test_support::wait::becomes_true;
 
@@ -143,7 +144,7 @@ fn ban_persists_across_sigkill() {
     let text = format!(
         "admin: {{ listen: \"127.0.0.1:{admin}\" }}
 rules: [{{ name: web, listen: \"127.0.0.1:{listen}\", backends: [\"{}\"] }}]
-cluster: {{ bind_addr: \"127.0.0.1:0\", state_dir: ./state }}
+cluster: {{ secret: {SECRET}, bind_addr: \"127.0.0.1:0\", state_dir: ./state }}
 ",
         backend.local_addr().unwrap()
     );
@@ -246,7 +247,7 @@ fn unknown_or_invalid_filter_values_are_reported() {
     let text = format!(
         "admin: {{ listen: \"127.0.0.1:{admin}\" }}
 rules: [{{ name: web, listen: \"127.0.0.1:{listen}\", backends: [\"127.0.0.1:1\"], health_check: {{ type: none }} }}]
-cluster: {{ bind_addr: \"127.0.0.1:0\" }}
+cluster: {{ secret: {SECRET}, bind_addr: \"127.0.0.1:0\" }}
 "
     );
     fs::write(&file, text).unwrap();
@@ -668,7 +669,7 @@ rules:
 
     let rule = format!(
         "  - {{ listen: \"127.0.0.1:{extra_port}\", backends: [\"127.0.0.1:1\"], health_check: {{ type: none }} }}
-cluster: {{ bind_addr: \"127.0.0.1:0\" }}
+cluster: {{ secret: {SECRET}, bind_addr: \"127.0.0.1:0\" }}
 "
     );
     fs::write(&file, text(&rule)).unwrap();
@@ -733,7 +734,7 @@ rules:
 
     // The cluster address must be local, because peers connect to it.
     let text = text.replace(&admin.to_string(), &free_port().to_string())
-        + "cluster: { bind_addr: \"192.0.2.7:0\", insecure: true }\n";
+        + &format!("cluster: {{ secret: {SECRET}, bind_addr: \"192.0.2.7:0\" }}\n");
     fs::write(&file, text.replace(&health.to_string(), &free_port().to_string())).unwrap();
     let rejected =
         Command::new(env!("CARGO_BIN_EXE_tidegate")).arg("-c").arg(&file).output().unwrap();

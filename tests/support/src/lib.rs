@@ -1,6 +1,7 @@
 //! Helpers that the tests and benchmarks of several crates share. This crate does not depend on
 //! tidegate, so a change to the product never rebuilds it.
 
+pub mod cluster;
 pub mod geoip;
 pub mod grpc;
 pub mod ocsp;

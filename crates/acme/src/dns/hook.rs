@@ -1,15 +1,15 @@
 //! Runs a DNS hook as `PROGRAM present|cleanup NAME VALUE`, without a shell.
 
 use std::os::unix::fs::PermissionsExt as _;
-use std::os::unix::process::CommandExt as _;
 use std::path::Path;
-use std::process::{Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus};
 use std::time::Duration;
 use std::{io, thread};
 
 use rustix::process::{Pid, Signal, kill_process_group};
 use tidegate_net::system::capabilities::drop_thread_capabilities;
 use tidegate_net::system::crash_guard::CrashGuard;
+use tidegate_net::system::hook::hook_command;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
@@ -32,10 +32,8 @@ pub(super) async fn run(program: &Path, action: &str, txt: &TxtValue) -> Result<
     if !is_plain(&txt.owner) || !is_plain(&txt.value) || txt.owner.starts_with('-') {
         return Err(failed(format!("was not run for the unusual name {:?}", txt.owner)));
     }
-    let mut command = Command::new(program);
-    command.args([action, &txt.owner, &txt.value]).process_group(0);
-    // Standard output may be the access log, and only the node may notify systemd.
-    command.stdin(Stdio::null()).stdout(io::stderr()).env_remove("NOTIFY_SOCKET");
+    let mut command = hook_command(program);
+    command.args([action, &txt.owner, &txt.value]);
     let (sender, receiver) = oneshot::channel();
     let running = async {
         // The thread loses its capabilities, so it cannot come from a pool.
@@ -92,8 +90,8 @@ mod tests {
 
     #[test]
     fn cancelled_hook_is_killed() {
-        let mut command = Command::new("sleep");
-        command.arg("100").process_group(0);
+        let mut command = hook_command(Path::new("sleep"));
+        command.arg("100");
         let status = thread::spawn(|| supervise(command, || true)).join().unwrap().unwrap();
         assert_eq!(status.signal(), Some(libc::SIGKILL));
     }

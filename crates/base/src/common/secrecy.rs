@@ -4,6 +4,9 @@ use super::redact::names_secret_or_key;
 #[doc(inline)]
 pub use super::redact::{looks_secret, names_scheme, names_secret};
 
+/// The environment variable with the default of `cluster.secret`.
+pub const CLUSTER_SECRET_VARIABLE: &str = "TIDEGATE_CLUSTER_SECRET";
+
 /// Words in names that indicate an identity or location, which is not a credential.
 const IDENTITY_WORDS: &[&str] = &[
     "account",

@@ -10,6 +10,7 @@ use std::time::Duration;
 use clap::Args;
 use tidegate_admin::ClientError;
 use tidegate_admin::operations::RotateKeys;
+use tidegate_base::common::secrecy::CLUSTER_SECRET_VARIABLE;
 use tidegate_cluster::transport::keyring::rotated::ActiveKeys;
 use tidegate_cluster::transport::keyring::{Keyring, file};
 use tidegate_config::KeyPaths;
@@ -78,15 +79,19 @@ pub(crate) fn outdated_file_message(keys_file: &Path) -> Option<String> {
 /// Selects the keys as the node does.
 fn active_keys(paths: &KeyPaths) -> Result<ActiveKeys, CliError> {
     let rotated = paths.state_dir.as_deref().map_or(Ok(None), ActiveKeys::read).map_err(failed)?;
-    let Some(keys_file) = &paths.keys_file else {
-        let error =
-            "found no gossip keys; use `--config` with a file that sets `cluster.keys_file`";
-        return rotated.ok_or_else(|| failed(error));
+    let configured = match (&paths.keys_file, &paths.secret) {
+        (Some(keys_file), _) => file::read(keys_file).map_err(failed),
+        (None, Some(secret)) => Keyring::from_secret(secret)
+            .map_err(|error| failed(format!("the cluster secret {error}"))),
+        (None, None) => Err(failed(format!(
+            "found no gossip keys; use `--config` with a file that sets `cluster.keys_file`, or \
+             set the node's variables, such as {CLUSTER_SECRET_VARIABLE}, for this command"
+        ))),
     };
-    match file::read(keys_file) {
+    match configured {
         Ok(keyring) => Ok(ActiveKeys::select(Arc::new(keyring), rotated)),
         // A shell that redirects the output to the key file has already emptied that file.
-        Err(error) => rotated.ok_or_else(|| failed(error)),
+        Err(error) => rotated.ok_or(error),
     }
 }
 

@@ -35,7 +35,11 @@ impl StateDirArgs {
     /// Locates the gossip keys. With `--state-dir`, the key file is unknown.
     pub(super) fn key_paths(&self) -> Result<KeyPaths, CliError> {
         if self.state_dir.is_some() {
-            return Ok(KeyPaths { keys_file: None, state_dir: self.state_dir.clone() });
+            return Ok(KeyPaths {
+                keys_file: None,
+                secret: None,
+                state_dir: self.state_dir.clone(),
+            });
         }
         KeyPaths::load(self.config_file()?).map_err(invalid_config)
     }

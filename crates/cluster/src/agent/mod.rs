@@ -247,6 +247,7 @@ impl Agent {
                 .map(|bound| advertised_address(bound, self.bound_address)),
             address_detected,
             allow_public: self.plan.insecure,
+            only_known_peers: self.plan.only_known_peers,
             keys: self.status.keyring.lock().clone(),
             plaintext_until: self.plan.plaintext_until.unwrap_or(0),
             unix_ms: time::unix_ms(),

@@ -40,7 +40,7 @@ pub enum ClusterError {
     #[error(
         "`cluster.{field}`: {address} is a public address and gossip is plaintext; set \
          `cluster.keys_file` to encrypt gossip (`tidegate keys generate` creates the \
-         file), use a private address, or set `cluster.insecure: true`"
+         file), or use a private address"
     )]
     PublicAddress {
         /// `bind_addr`, `sync_addr`, `advertise_addr` or `peers`.

@@ -109,6 +109,7 @@ impl Cluster {
         let probe_all_below = plan.probe_all_below;
         let service_digests = Arc::clone(&deps.machine.service_digests);
         let (insecure, encrypted) = (plan.insecure, plan.keys.is_some());
+        let only_known_peers = plan.only_known_peers;
         let plaintext_until = if encrypted { plan.plaintext_until } else { None };
         let urgent = subscribe_to_urgent_work(&deps);
         let agent = Agent {
@@ -162,7 +163,10 @@ impl Cluster {
                 if !insecure && !encrypted && is_public(address.ip()) {
                     return Err(ClusterError::PublicAddress { field: "advertise_addr", address });
                 }
-                log_security(address, bound.ip().is_loopback(), encrypted, plaintext_until);
+                // The node logs the missing key of a stored configuration as an error.
+                if !only_known_peers {
+                    log_security(address, bound.ip().is_loopback(), encrypted, plaintext_until);
+                }
                 Ok(cluster)
             }
             Ok(Err(error)) => Err(ClusterError::Thread(error)),

@@ -184,15 +184,18 @@ impl GossipMachine {
     pub(super) fn explain_rejection(&self, from: SocketAddr, reason: Reason) -> String {
         match reason {
             Reason::UnknownKey if self.datagrams.sessions.is_none() => {
-                format!("gossip from {from} is encrypted, but this node has no `cluster.keys_file`")
+                format!(
+                    "gossip from {from} is encrypted, but this node has no `cluster.keys_file` or \
+                     `cluster.secret`"
+                )
             }
             Reason::UnknownKey => format!(
                 "gossip from {from} is encrypted with a key that is not in this node's \
-                 `cluster.keys_file`"
+                 `cluster.keys_file` or `cluster.secret`"
             ),
             Reason::Plaintext => format!(
                 "gossip from {from} is not encrypted, but this node requires encryption; set \
-                 `cluster.keys_file` on the sender"
+                 `cluster.keys_file` or `cluster.secret` on the sender"
             ),
             Reason::BadLabel => {
                 format!(
@@ -201,8 +204,8 @@ impl GossipMachine {
                 )
             }
             _ => format!(
-                "gossip from {from} cannot be decrypted: the sender's `cluster.keys_file` or \
-                 `cluster.label` differs"
+                "gossip from {from} cannot be decrypted: the sender's `cluster.secret`, \
+                 `cluster.keys_file` or `cluster.label` differs"
             ),
         }
     }
@@ -230,7 +233,7 @@ impl GossipMachine {
         let _ = write!(
             message,
             "no gossip received from {from}; check that the peers are running with the same \
-             `cluster.keys_file` and `cluster.label`, and that the firewall allows UDP to \
+             key and `cluster.label`, and that the firewall allows UDP to \
              port {}",
             self.driver.identity().address.port()
         );

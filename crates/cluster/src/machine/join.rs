@@ -84,7 +84,7 @@ impl GossipMachine {
             if !self.datagrams.may_contact(address) {
                 if self.should_log(now, "public seed", LOG_INTERVAL) {
                     tracing::error!(target: LOG_TARGET, %address, "skipping a peer with a public address because gossip is plaintext; set \
-                         `cluster.keys_file` to encrypt gossip, or set `cluster.insecure: true`");
+                         `cluster.keys_file` to encrypt gossip");
                 }
                 continue;
             }

@@ -102,6 +102,14 @@ impl GossipMachine {
         self.persisted.state.peers.keys().copied().collect()
     }
 
+    /// Whether `address` belongs to a seed or to a present or former member. A member that has left
+    /// counts, because a node leaves whenever it restarts.
+    pub(super) fn is_known_peer(&self, address: SocketAddr) -> bool {
+        self.diagnostics.isolation.seeds().contains(&address)
+            || self.persisted.state.peers.contains_key(&address)
+            || self.roster.rows().any(|row| row.identity.address == address)
+    }
+
     /// Number of previously seen peers that have not left.
     pub(super) fn saved_peer_count(&self) -> usize {
         self.persisted.state.peers.len()

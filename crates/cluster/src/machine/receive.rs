@@ -43,6 +43,9 @@ impl GossipMachine {
         let PlainDatagram { kind, sender, unaddressed, payload, .. } =
             self.datagrams.decode_plaintext(from, header, bytes)?;
         let is_member = self.roster.is_active(sender);
+        if self.setup.only_known_peers && !is_member && !self.is_known_peer(from) {
+            return Err(Reason::UnknownSender);
+        }
         if !self.datagrams.receive_budget.admit(now, sender, is_member) {
             return Err(Reason::RateLimited);
         }

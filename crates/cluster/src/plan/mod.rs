@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use profile::Profile;
-use tidegate_base::common::{Endpoint, NodeName};
+use tidegate_base::common::{Endpoint, NodeName, stable_hash};
 use tidegate_base::health::ALL_BELOW;
 
 use crate::transport::keyring::Keyring;
@@ -34,8 +34,10 @@ pub struct ClusterPlan {
     pub profile: Profile,
     /// Maximum send rate for gossip and counters, in bytes per second.
     pub traffic_cap: u64,
-    /// Plaintext gossip is allowed on public networks.
+    /// Plaintext gossip is allowed, even on public networks.
     pub insecure: bool,
+    /// Whether only seeds and saved members may join, because nothing else authenticates a node.
+    pub only_known_peers: bool,
     /// Directory for state that persists across restarts.
     pub state_dir: Option<PathBuf>,
     /// Whether the rules come from `tidegate apply`. Requires `keys` and `state_dir`.
@@ -53,19 +55,22 @@ pub struct ClusterPlan {
     pub plaintext_until: Option<u64>,
 }
 
-/// The keys file and its contents.
+/// The keys and their source.
 #[derive(Clone, Debug)]
 pub struct Keys {
-    /// Path of the file, which is reloaded when it changes.
-    pub file: PathBuf,
+    /// Path of the key file, which is reloaded when it changes. `None` if the keys are derived from
+    /// a secret.
+    pub file: Option<PathBuf>,
     /// The keyring as last read.
     pub keyring: Arc<Keyring>,
 }
 
-/// Compares only the path, because keys may change at run time without changing the plan.
+/// Compares only the sources, because keys may change at run time without changing the plan. The
+/// salt identifies a secret.
 impl PartialEq for Keys {
     fn eq(&self, other: &Self) -> bool {
         self.file == other.file
+            && (self.file.is_some() || self.keyring.is_same_cluster(&other.keyring))
     }
 }
 
@@ -118,6 +123,7 @@ impl ClusterPlan {
             profile: Profile::Lan,
             traffic_cap: 3 << 20,
             insecure: false,
+            only_known_peers: false,
             state_dir: None,
             shared_config: false,
             probe_all_below: ALL_BELOW,
@@ -126,6 +132,23 @@ impl ClusterPlan {
             keys: None,
             plaintext_until: None,
         }
+    }
+
+    /// The path of the key file, if the keys come from one.
+    pub fn keys_file(&self) -> Option<&PathBuf> {
+        self.keys.as_ref()?.file.as_ref()
+    }
+
+    /// The keys, if they are derived from a secret.
+    pub fn keys_from_secret(&self) -> Option<&Keys> {
+        self.keys.as_ref().filter(|keys| keys.file.is_none())
+    }
+
+    /// The salt for hashing clients, which must be equal on every node. It comes from the keys, or
+    /// from the label in a cluster that began without keys.
+    pub fn client_salt(&self) -> u64 {
+        let from_keys = self.keys.as_ref().and_then(|keys| keys.keyring.client_salt());
+        from_keys.unwrap_or_else(|| stable_hash(0, self.label.as_bytes()))
     }
 
     /// The presumed push/pull address of a non-member with the gossip address `peer`. Only members
@@ -141,6 +164,20 @@ impl ClusterPlan {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::transport::keyring::{Key, KeyId};
+
+    #[test]
+    fn keys_change_the_client_salt_unless_they_keep_usage() {
+        let keyless = ClusterPlan::new(([127, 0, 0, 1], 0).into(), "n1".into());
+        let client_salt = |keyring: Keyring| {
+            let keyring = Arc::new(Keyring::parse(&keyring.to_text()).unwrap());
+            ClusterPlan { keys: Some(Keys { file: None, keyring }), ..keyless.clone() }
+                .client_salt()
+        };
+        let key = Key::new(KeyId::MIN, [2; 32]);
+        assert_eq!(client_salt(Keyring::new([1; 16], key.clone())), stable_hash(0, &[1; 16]));
+        assert_eq!(client_salt(Keyring::keeping_usage([1; 16], key)), keyless.client_salt());
+    }
 
     #[test]
     fn sync_address_follows_advertised_gossip_address() {

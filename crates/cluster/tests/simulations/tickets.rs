@@ -426,7 +426,7 @@ fn ticket_decrypts_on_other_node_and_keys_stay_off_disk() {
     for name in ["n1", "n2", "n3"] {
         let seed = nodes.first().map(|first| Endpoint::from(first.cluster.address().0));
         let mut plan = plan(name, "127.0.0.1:0", seed.as_slice());
-        plan.keys = Some(Keys { file: dir.path().join("keys"), keyring: test_keyring(&[1]) });
+        plan.keys = Some(Keys { file: None, keyring: test_keyring(&[1]) });
         plan.state_dir = Some(dir.path().join(name));
         nodes.push(start(plan, no_dns()));
     }

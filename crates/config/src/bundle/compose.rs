@@ -33,7 +33,9 @@ impl Plan {
         let (tree, files) = source.expand(|_, _| {}).map_err(bundle_errors)?;
         let mut draft = Draft::check(tree, files, name);
         source.redact(&mut draft);
-        let mut loaded = draft?.into_loaded(name, dir, copies, Some(rules))?;
+        let mut draft = draft?;
+        draft.file.default_cluster_secret(&|name| source.variable(name));
+        let mut loaded = draft.into_loaded(name, dir, copies, Some(rules))?;
         if loaded.plan.rules.is_empty() {
             return Err(bundle_errors(vec![no_rules_error()]));
         }

@@ -1,8 +1,9 @@
 use std::path::Path;
 
 use super::*;
+use crate::Loaded;
 use crate::load::parse_with_env;
-use crate::{Loaded, parse};
+use crate::tests::parse;
 
 /// Asserts that the effective configuration of `loaded` loads as an equivalent configuration.
 #[track_caller]

@@ -1,11 +1,13 @@
 //! The `cluster:` section.
 
 use tidegate_base::common::Endpoint;
+use tidegate_base::common::secrecy::CLUSTER_SECRET_VARIABLE;
 use tidegate_base::health::ALL_BELOW;
 
 use super::*;
 use crate::scalars::Timestamp;
-use crate::schema::parsers::{forget_after, listen_address, reachable, server_address};
+use crate::schema::parsers::{forget_after, listen_address, non_empty, reachable, server_address};
+use crate::syntax::variables::Environment;
 
 section! {
     struct Cluster {
@@ -29,7 +31,9 @@ section! {
         ready_when_locked_out: bool => optional(Bool).node_specific();
         traffic_cap: Scalar<Size> = Scalar(Size(3 << 20)) => optional(BYTES);
         keys_file: Option<PathBuf>
-            => guard(PATH, "gossip is plaintext, and anyone who can reach the port can join")
+            => guard(PATH, "the cluster needs `secret` instead").node_specific();
+        secret: Option<String>
+            => guard(Kind::Secret(non_empty), "the cluster needs `keys_file` instead")
                 .node_specific();
         insecure: bool => optional(Bool);
         profile: Profile = Profile::Lan => optional(Profile::KIND);
@@ -38,3 +42,18 @@ section! {
 }
 
 keywords! { enum Profile { Lan = "lan", Wan = "wan" } }
+
+impl File {
+    /// Takes `cluster.secret` from the environment, unless the file names a key. The variable is
+    /// read only if it is needed, because a saved configuration records every variable that was read.
+    pub(crate) fn default_cluster_secret(&mut self, environment: Environment<'_>) {
+        if let Some(cluster) = &mut self.cluster
+            && cluster.keys_file.is_none()
+            && cluster.secret.is_none()
+        {
+            let value = environment(CLUSTER_SECRET_VARIABLE);
+            let text = value.and_then(|value| value.into_string().ok());
+            cluster.secret = text.filter(|text| !text.is_empty());
+        }
+    }
+}

@@ -25,11 +25,12 @@ use crate::syntax::yaml::{SpannedNode, Value};
 use crate::syntax::{documents, variables};
 use crate::written::is_log_output;
 
-/// The paths that [`NewNode`] replaces.
-const LOCAL_PATHS: [&str; 5] = [
+/// The settings that are replaced with paths on the new host.
+const LOCAL_PATHS: [&str; 6] = [
     "state_dir",
     "cluster.state_dir",
     "cluster.keys_file",
+    "cluster.secret",
     "admin.token_file",
     "admin.read_token_file",
 ];
@@ -68,7 +69,9 @@ pub struct NewNode {
 /// The plan was not loaded from a file.
 pub fn export_settings(plan: &Plan) -> Result<String, String> {
     // Unlike the other shared keys, a node's own `notify` list still applies after an apply.
-    let settings = export(plan, |key| !is_shared_key(key) || has_text(key, "notify"))?;
+    let mut settings = export(plan, |key| !is_shared_key(key) || has_text(key, "notify"))?;
+    // The joining node receives the derived key instead.
+    remove(&mut settings, "cluster.secret");
     serde_yaml::to_string(&settings).map_err(|error| error.to_string())
 }
 

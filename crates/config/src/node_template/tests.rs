@@ -20,8 +20,12 @@ fn copied_settings_have_the_same_effect_without_the_environment() {
 access_log: { output: stdout, redact_query: key, only: { status: [404, 5xx] } }
 tracing: { endpoint: 'http://10.0.2.1:4318', sample: 0.5%, headers: { x-key: '${KEY}' } }
 notify: [{ url: 'https://example.com/alerts' }]
-cluster: { label: '007', profile: wan, traffic_cap: 1MiB, node_name: lb2 }";
-    let environment = |name: &str| Some(if name == "DELAY" { "3s" } else { "a${b}: #" }.into());
+cluster: { label: '007', profile: wan, traffic_cap: 1MiB, node_name: lb2, insecure: true }";
+    let environment = |name: &str| match name {
+        "DELAY" => Some("3s".into()),
+        "KEY" => Some("a${b}: #".into()),
+        _ => None,
+    };
     let member = parse_with_env(&text, "a", Path::new(""), &environment).unwrap().plan;
     let (text, warnings) = render(&export_settings(&member).unwrap());
     assert!(warnings.is_empty(), "{warnings:?}");

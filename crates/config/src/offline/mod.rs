@@ -46,6 +46,11 @@ impl OfflinePlan {
         });
         let (mut draft, mut files) = (draft?, SubstituteFiles::default());
         substitute_files(&mut draft, &mut files, &name, dir)?;
+        if draft.file.cluster.as_ref().is_some_and(|cluster| !cluster.insecure) {
+            draft.file.default_cluster_secret(&|variable| {
+                Some(substitute(format!("${{{variable}}}"), &mut unset.borrow_mut()))
+            });
+        }
         if !has_node_settings(&draft.written) {
             draft.file.imply_node_settings();
         }
@@ -81,6 +86,7 @@ fn substitute_files(
         let message = format!("cannot create substitutes for missing files: {error}");
         ConfigErrors::new(name, vec![file_error(message, "set TMPDIR to a writable directory")])
     })?;
+    draft.file.default_cluster_secret(&process_env);
     Ok(())
 }
 
@@ -106,5 +112,10 @@ fn variable_or_substitute(
     if !texts.iter().any(|(_, text)| text.contains(&reference)) {
         return None;
     }
-    Some(unset.entry(reference).or_insert_with(random_text).clone().into())
+    Some(substitute(reference, unset))
+}
+
+/// The random value that stands for the variable `reference`.
+fn substitute(reference: String, unset: &mut BTreeMap<String, String>) -> OsString {
+    unset.entry(reference).or_insert_with(random_text).clone().into()
 }

@@ -41,7 +41,7 @@ impl Plan {
             self.node.admin.read_token_file.0 = Some(Originals::of(&self).path(copy));
         }
         if let Some(keys) = self.node.cluster.as_mut().and_then(|cluster| cluster.keys.as_mut())
-            && let Ok(keyring) = keys_file::read(&keys.file)
+            && let Some(Ok(keyring)) = keys.file.as_deref().map(keys_file::read)
         {
             keys.keyring = Arc::new(keyring);
         }
@@ -74,11 +74,10 @@ impl Plan {
         });
         // A key that two certificates share must keep matching both of their copies.
         contents.retain(|file, _| !invalid.contains(file));
-        if let Some(keys) = self.cluster.as_ref().and_then(|cluster| cluster.keys.as_ref()) {
-            let is_valid = || keys_file::read(&keys.file).is_ok();
-            contents.extend(
-                read_if_valid(std::slice::from_ref(&keys.file), is_valid).unwrap_or_default(),
-            );
+        if let Some(file) = self.cluster.as_ref().and_then(|cluster| cluster.keys_file()) {
+            let is_valid = || keys_file::read(file).is_ok();
+            contents
+                .extend(read_if_valid(std::slice::from_ref(file), is_valid).unwrap_or_default());
         }
         if let (Some(file), Some(token)) = (&self.admin.token_file.0, &self.admin.token) {
             contents.insert(file.clone(), token.clone().into_bytes());

@@ -220,7 +220,7 @@ pub(crate) const SYNONYMS: &[(&str, &[(&str, &str)])] = &[
         ("peers", "nodes members seeds join"),
         ("bind_addr", "listen address port"),
         ("node_name", "name id node_id"),
-        ("keys_file", "secret encrypt"),
+        ("keys_file", "encrypt"),
     ]),
     ("tracing", &[
         ("endpoint", "url address collector"),

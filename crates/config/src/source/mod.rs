@@ -13,6 +13,7 @@ use std::sync::Arc;
 pub(crate) use redaction::Redactor;
 use serde::{Deserialize, Serialize};
 pub(crate) use spellings::is_secret_variable;
+use tidegate_base::common::secrecy::CLUSTER_SECRET_VARIABLE;
 
 use crate::bundle::shared_rules::{SharedRules, is_shared_key};
 use crate::error::ConfigError;
@@ -118,6 +119,13 @@ impl Source {
     /// The recorded value of a variable.
     pub(crate) fn variable(&self, name: &str) -> Option<OsString> {
         self.variables.get(name).map(Into::into)
+    }
+
+    /// The value of a variable when this source is loaded again. As with a key file, the current
+    /// cluster secret takes precedence, because the recorded secret may have leaked.
+    pub(crate) fn variable_to_load(&self, name: &str) -> Option<OsString> {
+        let current = if name == CLUSTER_SECRET_VARIABLE { std::env::var_os(name) } else { None };
+        current.filter(|value| !value.is_empty()).or_else(|| self.variable(name))
     }
 }
 

@@ -120,7 +120,11 @@ fn missing_prerequisites_are_explained() {
     let rules_only = valid.replace("state_dir: state", "");
     let errors = crate::parse(&rules_only, "rules.yaml", "".as_ref()).unwrap_err().to_string();
     assert!(errors.contains("`tidegate apply --dry-run`"), "{errors}");
-    assert_only_error(&(valid.clone() + "cluster: {}"), "tls.acme", "requires `cluster.keys_file`");
+    assert_only_error(
+        &(valid.clone() + "cluster: { insecure: true }"),
+        "tls.acme",
+        "requires `cluster.keys_file`",
+    );
     assert_only_error(&valid.replace("acme:", "mode: passthrough, acme:"), "acme", "passthrough");
     load_valid(&(valid + "cluster: { enabled: false }"));
 }
@@ -218,7 +222,7 @@ fn top_level_state_dir_is_node_local_and_serves_the_cluster() {
     }
     let text = rule("") + "state_dir: a\ncluster: { state_dir: b }";
     assert_only_error(&text, "cluster.state_dir", "differs from the top-level");
-    let text = rule("") + "state_dir: a\ncluster: { shared_config: true }";
+    let text = rule("") + "state_dir: a\ncluster: { shared_config: true, insecure: true }";
     assert_only_error(&text, "cluster.shared_config", "requires cluster keys");
 }
 

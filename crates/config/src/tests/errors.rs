@@ -62,7 +62,6 @@ cluster: { bind_addr: "9.9.9.9:9090", peers: ["n2"], advertise_addr: "0.0.0.0:90
 28 rules[3].name: `web` is already the name of rules[0]
 29 rules[3].listen[0]: 0.0.0.0:9900 of rule `web` conflicts with `admin.listen` (127.0.0.1:9900)
 30 rules[3].backends: the list is empty
-31 cluster.bind_addr: 9.9.9.9 is a public address, and gossip without `keys_file` is plaintext
 31 cluster.peers[0]: `n2` has no port
 31 cluster.advertise_addr: `0.0.0.0:9090` is not an address that peers can reach";
     let mut reported = error_lines(text);
@@ -188,25 +187,6 @@ fn sync_listener_conflict_names_both_listeners() {
 }
 
 #[test]
-fn public_plaintext_gossip_requires_insecure() {
-    let cluster = |extra: &str| format!("{}cluster: {{ {extra} }}\n", rule(""));
-    load_valid(&cluster("bind_addr: \"127.0.0.1:0\""));
-    load_valid(&cluster("peers: [\"10.0.0.2:9090\", \"seed.internal:9090\", \"[fd00::1]:9090\"]"));
-    for (field, text) in [
-        ("bind_addr", "bind_addr: \"198.51.100.1:9090\""),
-        ("sync_addr", "sync_addr: \"198.51.100.1:9090\""),
-        ("advertise_addr", "advertise_addr: \"8.8.8.8:9090\""),
-        ("peers[1]", "peers: [\"10.0.0.2:9090\", \"8.8.8.8:9090\"]"),
-    ] {
-        let reported = error_lines(&cluster(text));
-        assert!(reported[0].contains(&format!("cluster.{field}: ")), "{reported:?}");
-        let loaded = load_valid(&cluster(&format!("{text}, insecure: true")));
-        assert!(loaded.plan.node.cluster.unwrap().insecure);
-        assert_eq!(loaded.warnings[0].field, "cluster.insecure");
-    }
-}
-
-#[test]
 fn non_loopback_admin_listener_requires_token() {
     let dir = tempfile::tempdir().unwrap();
     let admin = |text: &str| {
@@ -255,7 +235,7 @@ fn keys_file_is_validated_and_allows_public_addresses() {
     let loaded = cluster(settings).unwrap();
     assert!(loaded.warnings.is_empty());
     let keys = loaded.plan.node.cluster.unwrap().keys.unwrap();
-    assert_eq!((keys.keyring.ids(), keys.file), (vec![1], path));
+    assert_eq!((keys.keyring.ids(), keys.file), (vec![1], Some(path)));
 
     let first_warning = |text: &str| cluster(text).unwrap().warnings.remove(0).message;
     let past = "keys_file: k, accept_plaintext_until: 2020-01-01T00:00:00Z";
@@ -265,7 +245,8 @@ fn keys_file_is_validated_and_allows_public_addresses() {
     assert!(first_warning("keys_file: k, insecure: true").contains("encrypted"));
     let until = cluster(future).unwrap().plan.node.cluster.unwrap().plaintext_until;
     assert_eq!(until, Some(4_922_899_200_000));
-    assert!(error_text("accept_plaintext_until: 2126-01-01T00:00:00Z").contains("keys_file"));
+    let keyless = "insecure: true, accept_plaintext_until: 2126-01-01T00:00:00Z";
+    assert!(error_text(keyless).contains("has no effect without `keys_file`"));
     assert!(error_text("keys_file: k, accept_plaintext_until: tomorrow").contains("is not a time"));
 }
 

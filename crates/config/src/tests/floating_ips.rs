@@ -21,7 +21,9 @@ fn address_alone_is_a_complete_entry() {
 
 #[test]
 fn encrypted_gossip_is_required() {
-    for cluster in ["", "cluster: {}\n", "cluster: { enabled: false, keys_file: keys }\n"] {
+    for cluster in
+        ["", "cluster: { insecure: true }\n", "cluster: { enabled: false, keys_file: keys }\n"]
+    {
         let errors =
             error_lines(&format!("{}{cluster}floating_ips: [{{ address: 10.0.0.9 }}]", rule("")));
         assert!(errors[0].contains("floating_ips: requires `cluster.keys_file`"), "{errors:?}");

@@ -4,6 +4,7 @@ mod acme;
 mod backends;
 mod certs;
 mod charge;
+mod cluster_key;
 mod compatibility;
 mod diff;
 mod directory;
@@ -35,10 +36,21 @@ use tidegate_base::balance::Policy;
 use tidegate_base::health::{CheckKind, CheckPlan, OutlierPlan};
 use tidegate_limits::{Action, Algorithm, LimitKey, LimitScope, Quota};
 use tidegate_net::TcpOptions;
+use tidegate_test_support::cluster::SECRET;
 
 use crate::file::File;
 use crate::load::parse_with_env;
 use crate::*;
+
+/// Like [`crate::parse`], with a secret for a cluster that names no key and does not set `insecure`.
+pub(crate) fn parse(text: &str, name: &str, dir: &Path) -> Result<Loaded, ConfigErrors> {
+    let environment = |variable: &str| match variable {
+        "TIDEGATE_CLUSTER_SECRET" if text.contains("insecure: true") => None,
+        "TIDEGATE_CLUSTER_SECRET" => Some(SECRET.into()),
+        _ => std::env::var_os(variable),
+    };
+    parse_with_env(text, name, dir, &environment)
+}
 
 fn parse_text(text: &str) -> Result<Loaded, ConfigErrors> {
     let result = parse(text, "lb.yaml", Path::new("/nowhere"));

@@ -120,7 +120,7 @@ fn substitutes_environment_variables() {
     // An empty protective key is an error, even if the empty value comes from a variable.
     let error =
         read(&format!("{}cluster: {{ keys_file: \"${{KEYS}}\" }}\n", rule(""))).unwrap_err();
-    assert!(error.to_string().contains("gossip is plaintext"), "{error}");
+    assert!(error.to_string().contains("cluster.keys_file: is empty"), "{error}");
 }
 
 #[test]

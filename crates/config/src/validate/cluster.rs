@@ -1,12 +1,13 @@
-//! Validation of `cluster:`: names, keys, and the addresses that plaintext gossip may use.
+//! Validation of `cluster:`: names, addresses and keys.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
-use tidegate_base::common::{Host, NodeName, time};
-use tidegate_cluster::transport::keyring::file as keys_file;
-use tidegate_cluster::{ClusterPlan, Keys, Profile, is_public};
+use tidegate_base::common::secrecy::CLUSTER_SECRET_VARIABLE;
+use tidegate_base::common::{NodeName, time};
+use tidegate_cluster::transport::keyring::{Keyring, SecretError, file as keys_file};
+use tidegate_cluster::{ClusterPlan, Keys, Profile};
 
 use super::secret_files::permissions_hint;
 use super::{Diagnostics, resolve};
@@ -40,8 +41,7 @@ fn shared_config(
     cluster.shared_config
 }
 
-/// Builds the cluster plan, except for its state directory. Without gossip keys, public addresses
-/// are errors unless `insecure` is set.
+/// Builds the cluster plan, except for its state directory.
 pub(super) fn plan(
     cluster: &file::Cluster,
     has_state_dir: bool,
@@ -52,29 +52,7 @@ pub(super) fn plan(
     let sync = cluster.sync_addr.as_ref().map_or(bind, |addr| addr.0);
     let advertise = cluster.advertise_addr.as_ref().map(|addr| addr.0);
     let keys = load_keys(cluster, dir, diagnostics);
-    if has_keys(cluster, diagnostics) {
-        if cluster.insecure {
-            let message = "has no effect, because gossip is encrypted";
-            diagnostics.warn("cluster.insecure", message, "remove it");
-        }
-    } else if cluster.insecure {
-        let message = "allows plaintext gossip on public networks";
-        let hint = format!("{ENCRYPTION_HINT}, or remove this key if all addresses are private");
-        diagnostics.warn("cluster.insecure", message, hint);
-    } else {
-        require_private("cluster.bind_addr", bind.ip(), diagnostics);
-        if cluster.sync_addr.is_some() {
-            require_private("cluster.sync_addr", sync.ip(), diagnostics);
-        }
-        if let Some(advertise) = advertise {
-            require_private("cluster.advertise_addr", advertise.ip(), diagnostics);
-        }
-        for (i, peer) in cluster.peers.iter().enumerate() {
-            if let Some(Host::Ip(ip)) = peer.as_ref().map(|peer| &peer.0.host) {
-                require_private(&format!("cluster.peers[{i}]"), *ip, diagnostics);
-            }
-        }
-    }
+    check_authentication(cluster, dir, diagnostics);
     if let Some(advertise) = advertise
         && advertise.is_ipv6()
         && bind.is_ipv4()
@@ -101,6 +79,7 @@ pub(super) fn plan(
         },
         traffic_cap: cluster.traffic_cap.0.0,
         insecure: cluster.insecure,
+        only_known_peers: keys.is_none() && !cluster.insecure,
         shared_config: shared_config(cluster, has_state_dir, diagnostics),
         probe_all_below: cluster.probe_all_below as usize,
         forget_after: cluster.forget_after.as_ref().map(|limit| limit.0),
@@ -115,18 +94,81 @@ pub(super) fn plan(
 pub(super) const ENCRYPTION_HINT: &str =
     "encrypt gossip (`tidegate keys generate` creates a file for `keys_file`)";
 
-/// Whether `keys_file` is set. A rejected value already has its own error.
+/// Whether `keys_file` or `secret` is set. A rejected value already has its own error.
 pub(super) fn has_keys(cluster: &file::Cluster, diagnostics: &Diagnostics<'_>) -> bool {
-    cluster.keys_file.is_some() || diagnostics.positions.has("cluster.keys_file")
+    cluster.keys_file.is_some()
+        || cluster.secret.is_some()
+        || ["cluster.keys_file", "cluster.secret"].iter().any(|key| diagnostics.positions.has(key))
 }
 
-/// Reads the gossip encryption keys. Returns `None` if `keys_file` is unset or invalid.
+/// Requires a key, unless the file asks for plaintext.
+fn check_authentication(cluster: &file::Cluster, dir: &Path, diagnostics: &mut Diagnostics<'_>) {
+    match (has_keys(cluster, diagnostics), cluster.insecure) {
+        (true, false) => {}
+        (true, true) => {
+            let message = "has no effect, because gossip is encrypted";
+            diagnostics.warn("cluster.insecure", message, "remove it");
+        }
+        (false, true) => {
+            let message = "lets any host that can reach the gossip port join the cluster";
+            diagnostics.warn("cluster.insecure", message, ENCRYPTION_HINT);
+        }
+        // The `cluster` section of a bundle is implied. Each node checks its own keys.
+        (false, false) if diagnostics.lacks_node => {}
+        (false, false) => {
+            let message = "has no key, so nothing authenticates the other nodes";
+            let hint = format!(
+                "run `tidegate keys generate --file {}`, copy that file to every node and add \
+                 `keys_file: cluster.keys`, or give every node the same \
+                 {CLUSTER_SECRET_VARIABLE}. If the nodes already have that variable, set it for this \
+                 command too. If they run without a key, follow \"Migrating from plaintext\" in the \
+                 manual",
+                dir.join("cluster.keys").display()
+            );
+            diagnostics.unsafe_setting("cluster", message, hint);
+        }
+    }
+}
+
+/// Returns the gossip encryption keys, or `None` if they are unset or invalid.
 fn load_keys(
     cluster: &file::Cluster,
     dir: &Path,
     diagnostics: &mut Diagnostics<'_>,
 ) -> Option<Keys> {
-    let configured_path = cluster.keys_file.as_deref()?;
+    let Some(path) = &cluster.keys_file else {
+        return derive_keys(cluster.secret.as_deref()?, diagnostics);
+    };
+    if cluster.secret.is_some() {
+        diagnostics.warn(
+            "cluster.secret",
+            "has no effect, because `keys_file` is set",
+            "remove it",
+        );
+    }
+    read_keys(path, dir, diagnostics)
+}
+
+fn derive_keys(secret: &str, diagnostics: &mut Diagnostics<'_>) -> Option<Keys> {
+    const FIELD: &str = "cluster.secret";
+    let error = match Keyring::from_secret(secret) {
+        Ok(keyring) => return Some(Keys { file: None, keyring: Arc::new(keyring) }),
+        Err(error) => error,
+    };
+    if diagnostics.positions.has(FIELD) {
+        diagnostics.error(FIELD, error.to_string(), SecretError::HINT);
+    } else {
+        let message = format!("the variable {CLUSTER_SECRET_VARIABLE} {error}");
+        diagnostics.error("cluster", message, SecretError::HINT);
+    }
+    None
+}
+
+fn read_keys(
+    configured_path: &Path,
+    dir: &Path,
+    diagnostics: &mut Diagnostics<'_>,
+) -> Option<Keys> {
     let path = resolve(dir, configured_path);
     // A copy is read only once; the original file is watched for new keys.
     let read_path = diagnostics.resolve_path(configured_path);
@@ -142,16 +184,17 @@ fn load_keys(
         let message = format!("{} is readable by other users", path.display());
         diagnostics.warn("cluster.keys_file", message, permissions_hint(&path));
     }
-    Some(Keys { file: path, keyring: ring })
+    Some(Keys { file: Some(path), keyring: ring })
 }
 
 /// Returns `accept_plaintext_until` in Unix milliseconds, if set. The setting always causes a
-/// warning, or an error without `keys_file`.
+/// warning, or an error without a key.
 fn plaintext_until(cluster: &file::Cluster, diagnostics: &mut Diagnostics<'_>) -> Option<u64> {
     const FIELD: &str = "cluster.accept_plaintext_until";
     let until = cluster.accept_plaintext_until.as_ref()?.0.0;
     if !has_keys(cluster, diagnostics) {
-        let message = "has no effect without `keys_file`, because all gossip is plaintext";
+        let message =
+            "has no effect without `keys_file` or `secret`, because all gossip is plaintext";
         diagnostics.error(FIELD, message, "add `keys_file`, or remove it");
     } else if until <= time::unix_ms() {
         diagnostics.warn(
@@ -164,18 +207,6 @@ fn plaintext_until(cluster: &file::Cluster, diagnostics: &mut Diagnostics<'_>) -
         diagnostics.warn(FIELD, message, "remove it when all nodes have keys");
     }
     Some(until)
-}
-
-/// Reports a public address, because plaintext gossip there requires `insecure: true`.
-fn require_private(field: &str, ip: IpAddr, diagnostics: &mut Diagnostics<'_>) {
-    if is_public(ip) {
-        let message =
-            format!("{ip} is a public address, and gossip without `keys_file` is plaintext");
-        let hint = format!(
-            "{ENCRYPTION_HINT}, use a private address, or write `insecure: true` to accept the risk"
-        );
-        diagnostics.error(field, message, hint);
-    }
 }
 
 /// Returns up to 100 printable characters of this host's name, or `localhost` if it is unknown.
@@ -191,7 +222,7 @@ pub(super) fn host_name() -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use tidegate_cluster::is_public;
 
     #[test]
     fn classifies_public_and_private_addresses() {

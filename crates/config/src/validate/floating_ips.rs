@@ -8,6 +8,7 @@ use tidegate_base::common::redact::redact_path;
 use tidegate_cluster::floating_ips::{FloatingIpPlan, MAX_FLOATING_IPS};
 
 use super::Diagnostics;
+use super::cluster::has_keys;
 use crate::file::{File, FloatingIp};
 
 const SECTION: &str = "floating_ips";
@@ -15,10 +16,10 @@ const SECTION: &str = "floating_ips";
 /// Builds the plan of each floating IP. Reports missing cluster keys, and addresses that are
 /// duplicated or cannot move between nodes.
 pub(super) fn plans(file: &File, diagnostics: &mut Diagnostics<'_>) -> Vec<FloatingIpPlan> {
-    let has_keys = file.cluster.is_some() && diagnostics.positions.has("cluster.keys_file");
+    let has_keys = file.cluster.as_ref().is_some_and(|cluster| has_keys(cluster, diagnostics));
     if !file.floating_ips.is_empty() && !has_keys {
-        let message =
-            "requires `cluster.keys_file`, because a forged heartbeat could move an address";
+        let message = "requires `cluster.keys_file` or `cluster.secret`, because a forged heartbeat \
+                       could move an address";
         let hint = "create a key with `tidegate keys generate`, and set `cluster.keys_file`";
         diagnostics.error(SECTION, message, hint);
     }

@@ -217,17 +217,17 @@ fn changed_cluster_keys(old: &ClusterPlan, new: &ClusterPlan) -> Vec<String> {
         profile,
         traffic_cap,
         insecure,
+        // The keys and `insecure` determine it.
+        only_known_peers: _,
         state_dir,
         shared_config,
         probe_all_below,
         // A reload applies these keys.
         forget_after: _,
         ready_when_locked_out: _,
-        keys,
+        keys: _,
         plaintext_until,
     } = old;
-    let old_keys_file = keys.as_ref().map(|keys| &keys.file);
-    let new_keys_file = new.keys.as_ref().map(|keys| &keys.file);
     differing_keys(&[
         ("cluster.bind_addr", *bind != new.bind),
         ("cluster.advertise_addr", *advertise != new.advertise),
@@ -242,7 +242,8 @@ fn changed_cluster_keys(old: &ClusterPlan, new: &ClusterPlan) -> Vec<String> {
         ("cluster.state_dir", path_differs(state_dir.as_ref(), new.state_dir.as_ref())),
         ("cluster.shared_config", *shared_config != new.shared_config),
         ("cluster.probe_all_below", *probe_all_below != new.probe_all_below),
-        ("cluster.keys_file", path_differs(old_keys_file, new_keys_file)),
+        ("cluster.keys_file", path_differs(old.keys_file(), new.keys_file())),
+        ("cluster.secret", old.keys_from_secret() != new.keys_from_secret()),
         ("cluster.accept_plaintext_until", *plaintext_until != new.plaintext_until),
     ])
 }
@@ -254,11 +255,12 @@ mod tests {
 
     use tidegate_cluster::Keys;
     use tidegate_cluster::transport::keyring::{Key, KeyId, Keyring};
+    use tidegate_test_support::cluster::with_secret;
 
     use super::*;
 
     fn plan(text: &str) -> Plan {
-        tidegate_config::parse(text, "lb.yaml", Path::new(""))
+        tidegate_config::parse(&with_secret(text), "lb.yaml", Path::new(""))
             .unwrap_or_else(|errors| panic!("{errors}"))
             .plan
     }
@@ -283,6 +285,11 @@ mod tests {
             ("state_dir: a\ncluster: {}", "state_dir: b\ncluster: {}", &["state_dir"]),
             ("cluster: { state_dir: a }", "cluster: { state_dir: b }", &["cluster.state_dir"]),
             ("cluster: { state_dir: a }", "state_dir: a\ncluster: {}", &[]),
+            (
+                "cluster: {}",
+                "cluster: { secret: another-secret-another-secret-another }",
+                &["cluster.secret"],
+            ),
         ] {
             assert_eq!(keys_requiring_restart(&with(boot), &with(new)), expected, "{new}");
         }
@@ -296,7 +303,7 @@ mod tests {
             let settings = settings.replace("DIR", &format!("{:?}", dir.join("state")));
             let mut plan =
                 plan(&format!("rules: [{{ listen: 1, backends: ['b:1'] }}]\n{settings}"));
-            let keys = Keys { file: dir.join("cluster.keys"), keyring: Arc::clone(&keyring) };
+            let keys = Keys { file: Some(dir.join("cluster.keys")), keyring: Arc::clone(&keyring) };
             plan.node.cluster.as_mut().unwrap().keys = Some(keys);
             plan
         };

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tidegate_base::common::events::EventSink;
-use tidegate_base::common::{Actor, BootId, NodeId, drain_signal, stable_hash, time};
+use tidegate_base::common::{Actor, BootId, NodeId, drain_signal, time};
 use tidegate_base::health::NoVotes;
 use tidegate_cluster::machine::MachineDeps;
 use tidegate_cluster::overrides::Overrides;
@@ -167,12 +167,7 @@ fn standalone_deps(
     events: EventSink,
     takeover: Option<&Takeover>,
 ) -> Result<RuleDeps, BootError> {
-    // The salt must be equal on every node, so it comes from the key file, or from the label if
-    // gossip is unencrypted.
-    let salt = plan.cluster.as_ref().map_or(0, |cluster| match &cluster.keys {
-        Some(keys) => keys.keyring.salt(),
-        None => stable_hash(0, cluster.label.as_bytes()),
-    });
+    let salt = plan.cluster.as_ref().map_or(0, |cluster| cluster.client_salt());
     Ok(RuleDeps {
         resolver: Resolver::from_system()?,
         carryover: takeover.map(Takeover::carryover).unwrap_or_default(),

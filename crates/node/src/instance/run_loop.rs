@@ -168,7 +168,7 @@ impl Node {
     }
 
     fn keys_file(&self) -> Option<&Path> {
-        Some(&self.core.node.config.boot_plan.cluster.as_ref()?.keys.as_ref()?.file)
+        Some(self.core.node.config.boot_plan.cluster.as_ref()?.keys_file()?)
     }
 }
 

@@ -71,6 +71,9 @@ pub(crate) struct LoadedState {
     /// Always true. Without it, 0.7.0 rejects an upgrade while the key file has a retired key.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) remembers_retired_keys: bool,
+    /// Whether its version derives the gossip key from a secret.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) reads_cluster_secret: bool,
 }
 
 /// The state that the services hand over to a new process. The names are a wire format.

@@ -152,7 +152,7 @@ fn running_nodes_behave_as_the_openapi_file_describes() {
     let (cert, key) = (certs.path("server.crt"), certs.path("server.key"));
     let config = format!(
         r#"admin: {{ listen: "{admin}", token_file: token }}
-cluster: {{ node_name: lb1, bind_addr: "{gossip}", peers: ["{unused}"], state_dir: state }}
+cluster: {{ node_name: lb1, bind_addr: "{gossip}", peers: ["{unused}"], state_dir: state, insecure: true }}
 notify: [{{ url: "http://{a}/", after: 1h }}]
 rules:
   - name: web
@@ -174,7 +174,7 @@ rules:
     command.args(["run", "--config", &path_string(&file)]);
     let _node = Server::launch(command, admin, home);
     let peer = format!(
-        "cluster: {{ node_name: lb2, bind_addr: \"{peer_gossip}\", peers: [\"{gossip}\"] }}\n\
+        "cluster: {{ node_name: lb2, bind_addr: \"{peer_gossip}\", peers: [\"{gossip}\"], insecure: true }}\n\
          rules: [{{ name: tcp, listen: \"127.0.0.1:0\", backends: [\"{a}\"] }}]\n"
     );
     let mut peer = Node::start(Host::local(), "lb2", &peer);

@@ -87,7 +87,7 @@ pub(super) fn state_is_copied_with_encrypted_gossip() -> Replay {
 
 /// Alert scenario: a node starts from a copy of another node's state file, with plaintext gossip.
 pub(super) fn state_is_copied_with_plaintext_gossip() -> Replay {
-    start_clone_from_copied_state("")
+    start_clone_from_copied_state("insecure: true")
 }
 
 /// Starts a second node from a copy of the first node's state file, and records the metrics once

@@ -311,6 +311,8 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
     ("tidegate keys generate", &[
         ("Create the key file once, then copy it to every node",
             "tidegate keys generate --file /etc/tidegate/cluster.keys"),
+        ("Create the key file for a cluster that has run without a key",
+            "tidegate keys generate --keep-usage --file /etc/tidegate/cluster.keys"),
     ]),
     ("tidegate keys list", &[
         ("Show fingerprints to compare with those of another node",

@@ -71,22 +71,23 @@ pub(crate) struct InitArgs {
     /// retries
     #[arg(long)]
     http: bool,
-    /// Configure the first node of a new cluster
+    /// Configure the first node of a new cluster, and create its gossip key
     #[arg(long)]
     cluster: bool,
     /// Join the cluster through this member (default port 9090). May be repeated or comma-separated.
-    /// The node gets its rules from the cluster only if the cluster uses shared configuration
+    /// Requires the cluster's key. The node gets its rules from the cluster only if the cluster
+    /// uses shared configuration
     #[arg(long, value_name = "HOST[:PORT]", value_parser = parse_member, value_delimiter = ',')]
     join: Vec<Endpoint>,
     /// Configure a cluster node that gets its rules from `tidegate apply`, and create its admin
-    /// token. Requires gossip keys
+    /// token
     #[arg(long)]
     shared_config: bool,
     /// Write only the rules, for `tidegate apply`
     #[arg(long, conflicts_with_all =
         ["cluster", "join", "shared_config", "floating_ips", "node_name", "advertise", "keys"])]
     rules_only: bool,
-    /// Share this address between the nodes, with failover. May be repeated. Requires gossip keys
+    /// Share this address between the nodes, with failover. May be repeated
     #[arg(long = "floating-ip", value_name = "ADDRESS", value_delimiter = ',')]
     floating_ips: Vec<IpAddr>,
     /// Set the node's name in the cluster [default: the hostname and gossip port, such as lb1:9090]
@@ -97,11 +98,11 @@ pub(crate) struct InitArgs {
     #[arg(long, value_name = "IP[:PORT]", value_parser = parse_advertised)]
     advertise: Option<SocketAddr>,
     /// Copy this gossip key file to the configuration's directory and use it [default: cluster.keys
-    /// in that directory, if it exists]
+    /// in that directory if it exists, or the key of TIDEGATE_CLUSTER_SECRET]
     #[arg(long, value_name = "FILE")]
     keys: Option<PathBuf>,
     /// Configure the systemd service, restart it, and wait until the node is ready. The node is
-    /// named after the host, and the first node of a cluster gets a new gossip key
+    /// named after the host
     #[arg(long, conflicts_with = "rules_only")]
     start: bool,
     /// Overwrite an existing file and keep a backup of it

@@ -8,12 +8,12 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tidegate_cluster::replication::channel::Channel;
 use tidegate_cluster::replication::{Request, Response};
-use tidegate_cluster::transport::keyring::file as keys_file;
 use tidegate_config::STANDARD_INPUT;
 use tidegate_config::bundle::REPLICATION_PROTOCOL;
 use tidegate_net::resolver::resolve_endpoint;
 
-use super::{InitOptions, find_keys_file};
+use super::InitOptions;
+use super::key_source::KeySource;
 
 /// The label of the generated configuration.
 const LABEL: &str = "default";
@@ -36,10 +36,10 @@ pub(super) async fn uses_shared_config(options: &InitOptions) -> bool {
     tokio::time::timeout(TIMEOUT, probes.any(std::future::ready)).await.unwrap_or(false)
 }
 
-/// Returns `None` without a valid key file. An invalid one is reported when the file is written.
+/// Returns `None` without a valid key. An invalid key is reported when the file is written.
 fn open_channel(options: &InitOptions) -> Option<Channel> {
     let is_stdout = options.file == Path::new(STANDARD_INPUT);
     let dir = if is_stdout { Path::new(".") } else { tidegate_config::base_dir(&options.file) };
-    let keyring = keys_file::read(&find_keys_file(options, dir).ok()??).ok()?;
+    let keyring = KeySource::find(options, dir).ok()??.keyring;
     Channel::new(REPLICATION_PROTOCOL, LABEL, &keyring, Ipv4Addr::UNSPECIFIED.into()).ok()
 }

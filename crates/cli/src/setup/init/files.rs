@@ -4,24 +4,30 @@ use std::os::unix::fs::chown;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use tidegate_base::common::whole_file::{Access, replace};
+use tidegate_base::common::whole_file::{Access, create, replace};
 use tidegate_cluster::transport::keyring::file as keys_file;
 
+use super::key_source::KeySource;
 use super::{InitError, KEYS_FILE_NAME, Location, token};
 
 /// Maximum number of backups per file.
 const MAX_BACKUPS: u32 = 1000;
 
-/// Copies the key file into `dir`, readable only by the node's user. Returns the line to print,
-/// or `None` if the file was already there.
-pub(super) fn copy_keys(
-    source: &Path,
+/// Puts the key file into `dir`, readable only by the node's user. Returns the line to print, or
+/// `None` if the file was already there.
+pub(super) fn install_keys(
+    keys: &KeySource,
     dir: &Path,
     location: &Location,
 ) -> Result<Option<String>, InitError> {
     let destination = dir.join(KEYS_FILE_NAME);
     let write_error = |error| InitError::Write(destination.clone(), error);
     let owner = location.owner_ids();
+    let access = Access { owner, ..Access::PRIVATE };
+    let Some(source) = &keys.file else {
+        create(&destination, keys.keyring.to_text().as_bytes(), access).map_err(write_error)?;
+        return Ok(Some(format!("created the gossip key {}", destination.display())));
+    };
     let is_same_file = fs::canonicalize(source).ok() == fs::canonicalize(&destination).ok();
     if is_same_file {
         // The service user may not be able to read a file that root created.
@@ -32,7 +38,7 @@ pub(super) fn copy_keys(
     }
     let contents = fs::read(source).map_err(write_error)?;
     let backup = if destination.exists() { Some(back_up(&destination)?) } else { None };
-    replace(&destination, &contents, Access { owner, ..Access::PRIVATE }).map_err(write_error)?;
+    replace(&destination, &contents, access).map_err(write_error)?;
     let backup = backup.map(|backup| format!("; saved the previous keys as {}", backup.display()));
     Ok(Some(format!("copied the keys to {}{}", destination.display(), backup.unwrap_or_default())))
 }

@@ -5,6 +5,7 @@
 pub(crate) mod command;
 mod discovery;
 pub(super) mod files;
+mod key_source;
 mod start;
 pub(super) mod text;
 pub(super) mod token;
@@ -13,12 +14,14 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use files::{back_up, copy_keys, prepare_tokens, replace_keeping_access};
+use files::{back_up, install_keys, prepare_tokens, replace_keeping_access};
+use key_source::KeySource;
 use tidegate_base::common::file::may_be_replaced;
+use tidegate_base::common::secrecy::CLUSTER_SECRET_VARIABLE;
 use tidegate_base::common::{Endpoint, Host};
-use tidegate_cluster::is_public;
-use tidegate_cluster::transport::keyring::file as keys_file;
+use tidegate_cluster::transport::keyring::{SecretError, file as keys_file};
 
+use super::keys::KeysError;
 use super::user::{User, find_user};
 
 /// The configuration directory, state directory and user of the packaged service.
@@ -96,24 +99,18 @@ pub enum InitError {
     /// The key file is missing or invalid.
     #[error("{0}; {remedy}", remedy = .0.hint())]
     Keys(#[from] keys_file::KeyFileError),
-    /// A peer has a public address, and there are no keys.
+    /// The variable with the cluster's secret is invalid.
+    #[error("the variable {CLUSTER_SECRET_VARIABLE} {0}; {hint}", hint = SecretError::HINT)]
+    Secret(#[from] SecretError),
+    /// No key can be generated.
+    #[error(transparent)]
+    NewKey(#[from] KeysError),
+    /// A joining node lacks the key of its cluster.
     #[error(
-        "{0} is a public address, and gossip is unencrypted without keys; copy the cluster's \
-         key file to this host and pass it with `--keys FILE` (create it once for all nodes \
-         with `tidegate keys generate`), or join through a private address"
+        "`--join` requires the cluster's key; copy `cluster.keys` from a member and pass it with \
+         `--keys FILE`, or set {CLUSTER_SECRET_VARIABLE} if the cluster uses a secret"
     )]
-    PublicPeer(IpAddr),
-    /// An option of a cluster node is unsafe without keys, and there are none.
-    #[error(
-        "`{option}` requires cluster keys, because {reason}; create them once for all nodes with \
-         `tidegate keys generate`, and pass the file with `--keys FILE`"
-    )]
-    KeysRequired {
-        /// The command-line option.
-        option: &'static str,
-        /// The risk that the keys prevent.
-        reason: &'static str,
-    },
+    KeyRequired,
     /// The generated configuration is invalid.
     #[error("these options produce an invalid configuration:\n{0}")]
     InvalidConfig(tidegate_config::ConfigErrors),
@@ -159,44 +156,48 @@ pub fn init(options: &InitOptions) -> Result<String, InitError> {
 /// # Errors
 /// The options produce an invalid configuration.
 pub fn render_for_stdout(options: &InitOptions) -> Result<(String, Vec<String>), InitError> {
-    let (text, _, warnings) = render_validated(options, &Location::default(), Path::new("."))?;
+    let dir = Path::new(".");
+    let keys = if options.cluster { KeySource::find(options, dir)? } else { None };
+    let keys_file = keys.and_then(|keys| keys.file);
+    let (text, mut warnings) =
+        render_validated(options, &Location::default(), dir, keys_file.as_deref())?;
+    if options.cluster && keys_file.is_none() {
+        warnings.push(format!(
+            "the output names no key file; start every node with the same {CLUSTER_SECRET_VARIABLE}"
+        ));
+    }
     Ok((text, warnings))
 }
 
-/// Renders and validates the configuration, with the key file at its current path and with the
-/// token only if it exists. Returns the text, the key file's path and the warnings.
+/// Renders and validates the configuration, with the key file at its current path if it exists,
+/// and with the token only if it exists. Returns the text and the warnings.
 fn render_validated(
     options: &InitOptions,
     location: &Location,
     dir: &Path,
-) -> Result<(String, Option<PathBuf>, Vec<String>), InitError> {
-    let keys = if options.cluster { find_keys_file(options, dir)? } else { None };
-    // Without keys, gossip with a public address would cross the Internet in plaintext.
-    if let (None, Some(public)) = (&keys, options.join.iter().find_map(public_address)) {
-        return Err(InitError::PublicPeer(public));
-    }
-    if options.cluster && keys.is_none() {
-        check_keys_are_optional(options)?;
-    }
+    keys_file: Option<&Path>,
+) -> Result<(String, Vec<String>), InitError> {
     let name = options.file.display().to_string();
     let has_token = options.contents == Contents::Node && dir.join(token::FILE_NAME).exists();
     let has_read_token = has_token && dir.join(token::READ_FILE_NAME).exists();
     let paths = text::Paths {
         state_dir: location.state_dir,
-        keys: keys.as_deref(),
+        keys: keys_file,
         read_token: has_read_token.then_some(token::READ_FILE_NAME),
         token: has_token.then_some(token::FILE_NAME),
     };
     let text = text::render(options, paths);
     // ACME requires a state directory, which each node provides for applied rules.
     let node_settings = if options.contents == Contents::Rules { "state_dir: state\n" } else { "" };
-    let loaded = tidegate_config::parse(&format!("{text}{node_settings}"), &name, dir)
-        .map_err(InitError::InvalidConfig)?;
+    // A secret stands in for a key file that does not exist yet.
+    let stand_in = format!("  secret: \"{}\"\n", "x".repeat(32));
+    let complete = text.replace(text::NO_KEYS_NOTE, &stand_in) + node_settings;
+    let loaded = tidegate_config::parse(&complete, &name, dir).map_err(InitError::InvalidConfig)?;
     let warnings = loaded
         .warnings
         .iter()
         .map(|warning| format!("warning: {}", warning.format_with_file(&name)));
-    Ok((text, keys, warnings.chain(loop_warning(options)).chain(rules_note(options)).collect()))
+    Ok((text, warnings.chain(loop_warning(options)).chain(rules_note(options)).collect()))
 }
 
 /// Warns about a local backend on a port that the generated rule occupies. Validation accepts this
@@ -219,21 +220,6 @@ fn loop_warning(options: &InitOptions) -> Option<String> {
         "warning: tidegate itself listens on {backend}, which would cause a loop; move the backend \
          to another port"
     ))
-}
-
-/// Fails if a cluster node with these options needs keys.
-fn check_keys_are_optional(options: &InitOptions) -> Result<(), InitError> {
-    let private_keys = "nodes send private keys to each other";
-    let (option, reason) = if options.contents == Contents::Node {
-        ("--shared-config", private_keys)
-    } else if !options.domains.is_empty() {
-        ("--domain", private_keys)
-    } else if !options.floating_ips.is_empty() {
-        ("--floating-ip", "a forged heartbeat could move the address")
-    } else {
-        return Ok(());
-    };
-    Err(InitError::KeysRequired { option, reason })
 }
 
 /// Explains where the rules of a joining node come from. Without shared configuration, they must be
@@ -315,11 +301,13 @@ fn write_files(options: &InitOptions, location: &Location) -> Result<Vec<String>
         return Err(InitError::Exists(file.clone()));
     }
 
-    // Validate before the key file is copied.
-    let (_, keys, mut output) = render_validated(options, location, dir)?;
+    let keys = if options.cluster { Some(KeySource::choose(options, dir)?) } else { None };
+    // Validate before the key file is written.
+    let keys_file = keys.as_ref().and_then(|keys| keys.file.as_deref());
+    let (_, mut output) = render_validated(options, location, dir, keys_file)?;
     let name = file.display().to_string();
     if let Some(keys) = &keys {
-        output.extend(copy_keys(keys, dir, location)?);
+        output.extend(install_keys(keys, dir, location)?);
     }
     let has_token = options.contents == Contents::Node;
     if has_token {
@@ -341,22 +329,6 @@ fn write_files(options: &InitOptions, location: &Location) -> Result<Vec<String>
         output.push(acme_note(options));
     }
     Ok(output)
-}
-
-/// Finds the key file: `--keys`, or else `cluster.keys` in `dir`.
-fn find_keys_file(options: &InitOptions, dir: &Path) -> Result<Option<PathBuf>, InitError> {
-    let default_path = dir.join(KEYS_FILE_NAME);
-    let source = match &options.keys {
-        Some(path) => path.clone(),
-        None if default_path.exists() => default_path,
-        None => return Ok(None),
-    };
-    keys_file::read(&source)?;
-    Ok(Some(std::path::absolute(&source).unwrap_or(source)))
-}
-
-fn public_address(peer: &Endpoint) -> Option<IpAddr> {
-    peer.literal().map(|address| address.ip()).filter(|ip| is_public(*ip))
 }
 
 #[cfg(test)]

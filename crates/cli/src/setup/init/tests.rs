@@ -86,7 +86,7 @@ fn every_generated_file_and_commented_setting_is_valid() {
         };
         let settings: Vec<&str> = text.lines().filter(is_commented_setting).collect();
         assert!(settings.len() >= 4, "{text}");
-        for setting in settings.iter().filter(|setting| !setting.contains("keys_file")) {
+        for setting in settings {
             let uncommented = text.replace(setting, &setting.replacen("# ", "", 1));
             if let Err(errors) = tidegate_config::parse(&uncommented, "used", dir.path()) {
                 panic!("{errors}\n{uncommented}");
@@ -128,12 +128,12 @@ fn overwriting_requires_force_and_keeps_a_backup() {
 fn errors_explain_the_cause_and_write_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = InitOptions { cluster: true, ..options(dir.path()) };
-    let public = InitOptions { join: endpoints(&["203.0.113.7:9090"]), ..cluster.clone() };
+    let keyless = InitOptions { join: endpoints(&["10.0.0.1:9090"]), ..cluster.clone() };
     let missing = InitOptions { keys: Some("/nowhere/cluster.keys".into()), ..cluster.clone() };
     let port_conflict = InitOptions { listen: ([0, 0, 0, 0], 9900).into(), ..cluster.clone() };
     let unnamed = InitOptions { node_name: Some(String::new()), ..cluster };
     for (options, expected) in [
-        (public, "203.0.113.7 is a public address"),
+        (keyless, "`--join` requires the cluster's key"),
         (missing, "specify a file created by `tidegate keys generate`"),
         (port_conflict, "9900"),
         (unnamed, "cluster.node_name"),
@@ -142,6 +142,35 @@ fn errors_explain_the_cause_and_write_nothing() {
         assert!(error.contains(expected), "{error}");
     }
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
+}
+
+#[test]
+fn first_node_gets_a_private_key_and_keeps_it() {
+    let [first, second] = [(); 2].map(|()| {
+        let dir = tempfile::tempdir().unwrap();
+        let options = InitOptions { cluster: true, force: true, ..options(dir.path()) };
+        let output = init(&options).unwrap();
+        assert!(
+            output.contains("created the gossip key") && !output.contains("warning"),
+            "{output}"
+        );
+        let path = dir.path().join(KEYS_FILE_NAME);
+        assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o600);
+        let keyring = keys_file::read(&path).unwrap();
+        assert!(!init(&options).unwrap().contains("created"));
+        let cluster = tidegate_config::load(&options.file).unwrap().plan.node.cluster.unwrap();
+        assert_eq!(*cluster.keys.unwrap().keyring, keyring);
+        keyring
+    });
+    assert!(!first.is_same_cluster(&second) && first.primary() != second.primary());
+}
+
+#[test]
+fn printed_configuration_has_no_secret_and_names_the_variable() {
+    let options = InitOptions { cluster: true, ..options(Path::new(".")) };
+    let (text, warnings) = render_for_stdout(&options).unwrap();
+    assert!(!text.contains("secret:") && text.contains("TIDEGATE_CLUSTER_SECRET"), "{text}");
+    assert!(warnings.len() == 1 && warnings[0].contains("TIDEGATE_CLUSTER_SECRET"), "{warnings:?}");
 }
 
 #[test]
@@ -199,8 +228,6 @@ fn domain_combines_with_cluster_options_and_the_package_layout() {
         cluster: true,
         ..options(dir.path())
     };
-    assert!(matches!(init(&options), Err(InitError::KeysRequired { option: "--domain", .. })));
-    keys::generate(&dir.path().join(KEYS_FILE_NAME)).unwrap();
     let location = Location { state_dir: Some(PACKAGE_STATE_DIR), key_owner: None };
     let output = write_config(&options, &location).unwrap();
     assert!(output.contains("ports 80 and 443") && !output.contains("warning"), "{output}");
@@ -257,7 +284,7 @@ fn shared_config_node_gets_a_private_token_and_keeps_it() {
         ..options(dir.path())
     };
     let error = init(&options).unwrap_err().to_string();
-    assert!(error.starts_with("`--shared-config` requires cluster keys"), "{error}");
+    assert!(error.starts_with("`--join` requires the cluster's key"), "{error}");
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
 
     keys::generate(&dir.path().join(KEYS_FILE_NAME)).unwrap();
@@ -280,15 +307,11 @@ fn shared_config_node_gets_a_private_token_and_keeps_it() {
 }
 
 #[test]
-fn floating_ips_require_keys_and_combine_with_every_kind_of_node() {
+fn floating_ips_combine_with_every_kind_of_node() {
     let dir = tempfile::tempdir().unwrap();
     let floating_ips: Vec<IpAddr> =
         ["10.0.0.100", "fd00::100"].map(|ip| ip.parse().unwrap()).into();
     let options = InitOptions { cluster: true, floating_ips, force: true, ..options(dir.path()) };
-    let error = init(&options).unwrap_err().to_string();
-    assert!(error.starts_with("`--floating-ip` requires cluster keys"), "{error}");
-
-    keys::generate(&dir.path().join(KEYS_FILE_NAME)).unwrap();
     for contents in [Contents::NodeAndRules, Contents::Node, Contents::JoiningNode] {
         let output = init(&InitOptions { contents, ..options.clone() }).unwrap();
         assert!(output.contains("floating-ips.conf"), "{output}");

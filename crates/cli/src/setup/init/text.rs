@@ -24,6 +24,9 @@ const RULES_HEADER: &str = "\
 pub(in crate::setup) const SHARED_RULES: &str =
     "# The rules come from the cluster; change them with `tidegate apply`.\n";
 
+pub(super) const NO_KEYS_NOTE: &str =
+    "  # The key comes from TIDEGATE_CLUSTER_SECRET, which must be the same on every node.\n";
+
 // A line continuation would strip the indentation of the first line.
 
 /// The placeholder for a rule without backends.
@@ -53,7 +56,7 @@ const STAGING_EXAMPLE: &str = "        # directory: letsencrypt-staging   # for 
 
 const NO_CLUSTER_NOTE: &str = "
 # To share rate limits, health status and bans between nodes, run `tidegate init --cluster` on the
-# first node and `tidegate init --join ADDRESS` on each of the others.
+# first node and `tidegate init --join ADDRESS --keys FILE` with its key file on each of the others.
 ";
 
 /// The paths that the file refers to, which are written as given.
@@ -200,10 +203,7 @@ fn add_cluster(
     }
     match keys {
         Some(keys) => _ = writeln!(text, "  keys_file: {}", yaml_quote(&keys.to_string_lossy())),
-        None => {
-            *text += "  # Gossip is unencrypted. To encrypt it, run `tidegate keys generate` and copy the file to every node.\n  \
-                      # keys_file: cluster.keys\n";
-        }
+        None => *text += NO_KEYS_NOTE,
     }
 }
 

@@ -36,7 +36,11 @@ pub(super) fn derive(key: &Key) -> io::Result<[u8; 32]> {
 
 /// Writes `secret` as a token to `path`, readable only by `owner`. An existing token is kept, because
 /// monitoring may already use it. Returns whether the token is new.
-pub(super) fn ensure(path: &Path, secret: &[u8], owner: Option<(u32, u32)>) -> io::Result<bool> {
+pub(in crate::setup) fn ensure(
+    path: &Path,
+    secret: &[u8],
+    owner: Option<(u32, u32)>,
+) -> io::Result<bool> {
     if path.exists() {
         // The service user may not be able to read a file that root created.
         if let Some((user, group)) = owner {

@@ -3,18 +3,19 @@
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use tidegate_cluster::transport::keyring::KeyId;
+use tidegate_cluster::transport::keyring::{KeyId, file};
 
 use crate::admin_api::NodeArgs;
 use crate::console::{CliError, failed, print, print_note};
 use crate::operate::gossip_keys::{self, ExportKeysArgs, outdated_file_message};
+use crate::setup::init::{InitError, token};
 use crate::setup::keys;
 
 /// Subcommands of `tidegate keys`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum KeysCommand {
     /// Create a key file with one key. Never overwrites an existing file
-    Generate(KeysFileArgs),
+    Generate(GenerateArgs),
     /// List the keys with their IDs and fingerprints
     List(KeysFileArgs),
     /// Replace the key on all nodes of a running cluster. If it is interrupted, run it again
@@ -56,6 +57,21 @@ impl KeysFileArgs {
 }
 
 #[derive(Args, Clone, Debug)]
+pub(crate) struct GenerateArgs {
+    #[command(flatten)]
+    keys_file: KeysFileArgs,
+    /// Keep the rate limit usage of a cluster that has run without a key so far
+    #[arg(long)]
+    keep_usage: bool,
+    /// Also create an admin token in this file, unless the file exists
+    #[arg(long, value_name = "FILE")]
+    with_token: Option<PathBuf>,
+    /// Keep an existing key file instead of failing
+    #[arg(long)]
+    if_needed: bool,
+}
+
+#[derive(Args, Clone, Debug)]
 pub(crate) struct KeyChangeArgs {
     /// Select the key by its ID, from 1 to 255
     key: KeyId,
@@ -65,7 +81,7 @@ pub(crate) struct KeyChangeArgs {
 
 pub(crate) fn run(command: KeysCommand) -> Result<(), CliError> {
     let result = match command {
-        KeysCommand::Generate(args) => keys::generate(&args.file),
+        KeysCommand::Generate(args) => return generate(&args),
         KeysCommand::List(args) => {
             if let Some(message) = outdated_file_message(&args.file) {
                 print_note(format_args!("warning: {message}"));
@@ -81,4 +97,21 @@ pub(crate) fn run(command: KeysCommand) -> Result<(), CliError> {
         KeysCommand::Remove(change) => keys::remove(change.keys_file.editable()?, change.key),
     };
     print(&result.map_err(failed)?)
+}
+
+fn generate(args: &GenerateArgs) -> Result<(), CliError> {
+    let path = &args.keys_file.file;
+    if args.if_needed && path.exists() {
+        file::read(path).map_err(failed)?;
+        print(&format!("kept {}\n", path.display()))?;
+    } else {
+        let keyring = keys::random_keyring(args.keep_usage).map_err(failed)?;
+        print(&keys::create(path, &keyring).map_err(failed)?)?;
+    }
+    let Some(path) = &args.with_token else { return Ok(()) };
+    let is_new = token::random()
+        .and_then(|secret| token::ensure(path, &secret, None))
+        .map_err(|error| failed(InitError::Write(path.clone(), error)))?;
+    let action = if is_new { "created" } else { "kept" };
+    print(&format!("{action} the admin token {}\n", path.display()))
 }

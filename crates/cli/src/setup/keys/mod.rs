@@ -40,8 +40,18 @@ fn hint(error: &KeyFileError) -> &'static str {
 /// # Errors
 /// The file already exists or cannot be written.
 pub fn generate(path: &Path) -> Result<String, KeysError> {
-    let keyring = Keyring::new(random_bytes()?, Key::new(KeyId::MIN, random_bytes()?));
-    file::create(path, &keyring)?;
+    create(path, &random_keyring(false)?)
+}
+
+/// Generates a salt and one key. `keeps_usage` selects [`Keyring::keeping_usage`].
+pub(super) fn random_keyring(keeps_usage: bool) -> Result<Keyring, KeysError> {
+    let (salt, key) = (random_bytes()?, Key::new(KeyId::MIN, random_bytes()?));
+    Ok(if keeps_usage { Keyring::keeping_usage(salt, key) } else { Keyring::new(salt, key) })
+}
+
+/// Writes a new key file. Returns the text to print.
+fn create(path: &Path, keyring: &Keyring) -> Result<String, KeysError> {
+    file::create(path, keyring)?;
     let shown_path = path.display();
     let mut text = format!(
         "created {shown_path} with primary key 1 ({})\ncopy it to every node, set \

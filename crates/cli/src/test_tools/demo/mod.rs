@@ -6,12 +6,12 @@ mod traffic;
 
 use std::io::Write as _;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 
 use tidegate_admin::Client;
-use tidegate_base::common::{DrainWatch, drain_signal};
+use tidegate_base::common::{DrainWatch, drain_signal, hex};
 use tidegate_config::{LogFormat, LogPlan};
 use tidegate_net::raise_descriptor_limit;
 use tidegate_node::lifecycle::logging;
@@ -19,7 +19,6 @@ use tidegate_node::{Node, StopSignals, control_runtime, print_failure};
 use tokio::task::JoinSet;
 
 use super::backend_server::{Backend, Mode};
-use crate::setup::keys;
 
 const NODE_COUNT: usize = 3;
 const BACKEND_COUNT: usize = 3;
@@ -58,24 +57,6 @@ struct Ports {
     cache_peers: u16,
 }
 
-/// A temporary file with new cluster keys, which `scope: cluster` requires. It is removed on drop.
-struct KeyFile(PathBuf);
-
-impl KeyFile {
-    /// Returns `None` if there is no writable temporary directory, as in a minimal container.
-    fn create() -> Option<KeyFile> {
-        let name = format!("tidegate-demo-{:016x}.keys", rand::random::<u64>());
-        let path = std::env::temp_dir().join(name);
-        keys::generate(&path).ok().map(|_| KeyFile(path))
-    }
-}
-
-impl Drop for KeyFile {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_file(&self.0);
-    }
-}
-
 /// Returns the address of the node at `index`: 127.0.0.1, 127.0.0.2, …
 fn node_ip(index: usize) -> Ipv4Addr {
     Ipv4Addr::new(127, 0, 0, index as u8 + 1)
@@ -105,11 +86,10 @@ async fn run(args: &DemoArgs) -> ExitCode {
     let started = async {
         let backends = start_backends(&drain).await?;
         let ports = pick_ports()?;
-        // The nodes keep the keys in memory, so the file is needed only during startup.
-        let key_file = KeyFile::create();
+        let secret = hex(&rand::random::<[u8; 32]>());
         let mut nodes: Vec<Arc<Node>> = Vec::new();
         for index in 0..NODE_COUNT {
-            let text = node_config(index, &ports, &backends, key_file.as_ref());
+            let text = node_config(index, &ports, &backends, &secret);
             let plan = tidegate_config::parse(&text, "demo.yaml", Path::new(""))?.plan;
             let node = Node::start(plan).await?;
             tokio::spawn(drain_on_leave(Arc::clone(&node)));
@@ -221,14 +201,8 @@ fn pick_port(
     Ok(candidate)
 }
 
-/// Returns the configuration file of the node at `index`. Without `key_file`, each node fetches its
-/// own cache misses.
-fn node_config(
-    index: usize,
-    ports: &Ports,
-    backends: &[SocketAddr],
-    key_file: Option<&KeyFile>,
-) -> String {
+/// Returns the configuration file of the node at `index`.
+fn node_config(index: usize, ports: &Ports, backends: &[SocketAddr], secret: &str) -> String {
     let quoted = |addresses: &mut dyn Iterator<Item = SocketAddr>| {
         addresses.map(|address| format!("\"{address}\"")).collect::<Vec<_>>().join(", ")
     };
@@ -241,15 +215,6 @@ fn node_config(
         .map(|(address, number)| format!("{{ name: backend{number}, address: \"{address}\" }}"));
     let backends = named.collect::<Vec<_>>().join(", ");
     let [first, rest] = [first, rest].map(|addresses| quoted(&mut addresses.iter().copied()));
-    let (scope, cache_peers) = match key_file {
-        Some(KeyFile(path)) => {
-            // A JSON string is also a YAML string.
-            let path = serde_json::Value::from(path.to_string_lossy());
-            let address = SocketAddr::from((node_ip(index), ports.cache_peers));
-            ("cluster", format!("  keys_file: {path}\n  cache_addr: \"{address}\"\n"))
-        }
-        None => ("node", String::new()),
-    };
     format!(
         r#"workers: 1
 shutdown_timeout: 1s
@@ -281,7 +246,7 @@ rules:
   - name: cached
     listen: "{host}:{cached}"
     protocol: http
-    cache: {{ max_size: 16MiB, scope: {scope} }}
+    cache: {{ max_size: 16MiB, scope: cluster }}
     routes:
       - name: pages
         upstream: app
@@ -300,7 +265,9 @@ cluster:
   node_name: n{name}
   bind_addr: "{host}:{gossip}"
   peers: [{peers}]
-{cache_peers}"#,
+  cache_addr: "{host}:{cache_peers}"
+  secret: "{secret}"
+"#,
         host = node_ip(index),
         admin = ports.admin,
         web = ports.web,
@@ -310,6 +277,7 @@ cluster:
         busy = ports.busy,
         sample = ports.sample,
         gossip = ports.gossip,
+        cache_peers = ports.cache_peers,
         name = index + 1,
     )
 }

@@ -16,6 +16,7 @@
 pub mod file;
 mod retirements;
 pub mod rotated;
+mod secret;
 
 use std::fmt;
 use std::num::NonZeroU8;
@@ -26,6 +27,7 @@ use tidegate_base::common::id::stable_hash;
 
 pub use self::retirements::Retirements;
 use self::retirements::{Fingerprint, Version};
+pub use self::secret::SecretError;
 
 /// Identifies a key on the wire, where 0 means plaintext.
 pub type KeyId = NonZeroU8;
@@ -35,6 +37,9 @@ pub const MAX_KEYS: usize = 16;
 
 const SECRET_LEN: usize = 32;
 const SALT_LEN: usize = 16;
+/// Starts the salt of a cluster that began without keys. The mark is part of the salt because every
+/// version preserves the salt, in rotations, invitations and backups.
+const KEEP_USAGE_MARK: &[u8; 8] = b"keep-use";
 /// The HKDF label of sticky cookies. A test of the rotation checks that the data plane agrees.
 const COOKIE_LABEL: &[u8] = b"tidegate sticky cookie 1";
 
@@ -73,13 +78,17 @@ impl Key {
     }
 
     fn derive<const N: usize>(&self, label: &[u8]) -> [u8; N] {
-        let mut output = [0; N];
-        self.root()
-            .expand(&[label], OutputLen(N))
-            .and_then(|okm| okm.fill(&mut output))
-            .expect("HKDF gives up to 8160 bytes");
-        output
+        expand(&self.root(), label)
     }
+}
+
+/// HKDF-Expand (RFC 5869).
+fn expand<const N: usize>(root: &Prk, label: &[u8]) -> [u8; N] {
+    let mut output = [0; N];
+    root.expand(&[label], OutputLen(N))
+        .and_then(|okm| okm.fill(&mut output))
+        .expect("HKDF gives up to 8160 bytes");
+    output
 }
 
 struct OutputLen(usize);
@@ -165,6 +174,13 @@ impl Keyring {
         }
     }
 
+    /// Creates a keyring for a cluster that has had no keys so far. Its nodes go on hashing clients
+    /// as they did, so the usage of rate limits stays valid.
+    pub fn keeping_usage(mut salt: [u8; SALT_LEN], primary: Key) -> Self {
+        salt[..KEEP_USAGE_MARK.len()].copy_from_slice(KEEP_USAGE_MARK);
+        Keyring::new(salt, primary)
+    }
+
     /// Returns the primary key.
     pub fn primary(&self) -> &Key {
         &self.primary
@@ -222,9 +238,15 @@ impl Keyring {
         self.retirements.version(Fingerprint::of(&key.cookie_secret()))
     }
 
-    /// Returns the salt for hashing client keys. It is the same on every node and across rotations.
+    /// Returns a hash of the salt. It is the same on every node and across rotations.
     pub fn salt(&self) -> u64 {
         stable_hash(0, &self.salt)
+    }
+
+    /// Returns the salt for hashing clients, or `None` for a keyring from
+    /// [`Keyring::keeping_usage`].
+    pub fn client_salt(&self) -> Option<u64> {
+        if self.salt.starts_with(KEEP_USAGE_MARK) { None } else { Some(self.salt()) }
     }
 
     /// The salt itself, which identifies the cluster.

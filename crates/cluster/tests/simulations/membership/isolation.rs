@@ -93,3 +93,31 @@ fn node_that_is_its_own_only_seed_is_not_isolated() {
         Some("`b.test` does not resolve")
     );
 }
+
+/// Node 0 restarts from a stored configuration without keys. It has node 1 as a seed and node 2 as
+/// a saved member, and nodes 1 to 3 each have node 0 as their seed.
+#[test]
+fn node_without_a_key_admits_only_seeds_and_saved_members() {
+    let mut fabric = Fabric::new(5, LAN);
+    fabric.keys = None;
+    let hosts = [(); 4].map(|()| fabric.add_host());
+    let addresses = hosts.map(|host| fabric.hosts[host].source);
+    for host in hosts {
+        fabric.hosts[host].seeds = vec![addresses[usize::from(host == 0)]];
+        let actor = Actor { node: NodeId(host as u64 + 1), boot: BootId::new(host as u64 + 1) };
+        let mut setup = Setup {
+            has_seeds: true,
+            only_known_peers: host == 0,
+            unix_ms: EPOCH_MS,
+            rng_seed: host as u64,
+            ..Setup::new(actor, fabric.hosts[host].name.as_str().into(), addresses[host])
+        };
+        if host == 0 {
+            setup.state.peers.insert(addresses[2], EPOCH_MS);
+        }
+        fabric.start_with_setup(host, setup);
+    }
+    fabric.run(30 * SECOND);
+    let alive = hosts.map(|host| fabric.machine(host).metrics().alive);
+    assert_eq!(alive, [3, 3, 3, 1]);
+}

@@ -69,7 +69,10 @@ fn cluster_scope_needs_an_address_and_keys() {
         error_lines(&format!("{rule}\ncluster: {{ {cluster} }}")).remove(0)
     };
     assert!(first_error("").contains("cache.scope: `cluster` requires an address"));
-    assert!(first_error("cache_addr: \"0.0.0.0:9091\"").contains("requires cluster keys"));
+    assert!(
+        first_error("cache_addr: \"0.0.0.0:9091\", insecure: true")
+            .contains("requires cluster keys")
+    );
     // A file that is meant for a cluster also works on a single node.
     assert!(settings("cache: { scope: cluster }").options.cache.is_some());
 }

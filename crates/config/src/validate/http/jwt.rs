@@ -167,7 +167,8 @@ fn key_source(
         diagnostics.error(&field, "requires `state_dir`, where the node saves the keys", hint);
     }
     if diagnostics.lacks_gossip_keys {
-        let message = "requires `cluster.keys_file`, because nodes send credentials to each other";
+        let message = "requires `cluster.keys_file` or `cluster.secret`, because nodes send \
+                       credentials to each other";
         diagnostics.error(&field, message, crate::validate::cluster::ENCRYPTION_HINT);
     }
     Some(ApiKeySource::Store(store.clone()))

@@ -276,6 +276,9 @@ impl StatusView {
             .filter(|plaintext_until| *plaintext_until > time::unix_ms())
             .map(time::rfc3339);
         let advice = match (metrics.key_ids.first(), &plaintext_until) {
+            (None, _) if plan.is_some_and(|plan| plan.only_known_peers) => {
+                format!("only seeds and saved members can join; {KEYS_HINT}")
+            }
             (None, _) if is_loopback => format!("{LOOPBACK_WARNING}, {KEYS_HINT}"),
             (None, _) => format!("{UNAUTHENTICATED_WARNING}; {KEYS_HINT}"),
             (Some(_), Some(plaintext_until)) => format!(

@@ -72,8 +72,8 @@ pub(super) struct UserSource {
 impl LimitSummary {
     pub(crate) fn new(rules: &RuleSet, cluster: Option<&ClusterPlan>) -> Self {
         let cluster = cluster.map(|cluster| {
-            let salt = cluster.keys.as_ref().map_or(0, |keys| keys.keyring.salt());
-            stable_hash(salt, cluster.label.as_bytes())
+            let salt = cluster.keys.as_ref().and_then(|keys| keys.keyring.client_salt());
+            stable_hash(salt.unwrap_or(0), cluster.label.as_bytes())
         });
         let mut summary = LimitSummary { cluster, lists: Vec::new() };
         for rule in rules {

@@ -68,6 +68,14 @@ impl GossipKeys {
     /// error is worded to follow the node's name.
     pub(super) fn check_rotatable(&self) -> Result<(ActiveKeys, &Path), &'static str> {
         let active = self.store.current().ok_or("has no `cluster.keys_file`")?;
+        // A node that starts later with the secret alone could not join.
+        if self.uses_secret() {
+            return Err(
+                "derives its key from a secret, which cannot hold a second key; on each such node, \
+                 run `tidegate keys export --output FILE`, set `cluster.keys_file` to that file, \
+                 and run `tidegate upgrade`",
+            );
+        }
         let state_dir = self.state_dir().ok_or("has no `state_dir` to store the new key")?;
         // The new process of an upgrade reads the keys only when it starts.
         if self.node.phase.is_upgrading() || self.node.phase.is_taking_over() {
@@ -159,8 +167,13 @@ impl GossipKeys {
         Err("cannot save the gossip keys, because the disk of `state_dir` does not respond".into())
     }
 
-    /// Rejects a new process that could fall back to the outdated key file.
+    /// Rejects a new process that would lose the key, or could fall back to the outdated key file.
     fn check_successor(&self, next: &LoadedState) -> Result<(), String> {
+        if self.uses_secret() && next.gossip_keys.is_empty() && !next.reads_cluster_secret {
+            let error = "that version ignores the cluster secret; first run `tidegate keys export \
+                         --output FILE`, and set `cluster.keys_file` to that file";
+            return Err(error.to_owned());
+        }
         let (Some(active), Some(file)) = (self.store.current(), self.outdated_file()) else {
             return Ok(());
         };
@@ -174,7 +187,12 @@ impl GossipKeys {
     }
 
     fn keys_file(&self) -> Option<&Path> {
-        Some(&self.node.config.boot_plan.cluster.as_ref()?.keys.as_ref()?.file)
+        Some(self.node.config.boot_plan.cluster.as_ref()?.keys_file()?)
+    }
+
+    fn uses_secret(&self) -> bool {
+        let cluster = self.node.config.boot_plan.cluster.as_ref();
+        cluster.is_some_and(|cluster| cluster.keys_from_secret().is_some())
     }
 
     fn state_dir(&self) -> Option<&Path> {
@@ -216,6 +234,7 @@ impl Service for Arc<GossipKeys> {
         let summary = self.store.current().map(|active| active.keyring.summary());
         state.gossip_keys = summary.unwrap_or_default();
         state.remembers_retired_keys = true;
+        state.reads_cluster_secret = true;
     }
 
     fn problems(&self) -> Vec<ProblemCause> {

@@ -13,7 +13,7 @@ use crate::peers::peer_channels;
 /// The ALPN name of the channel that carries new keys.
 const PROTOCOL: &[u8] = b"tidegate-keys/1";
 
-/// The keys of a node. All fields are `None` if it has no key file.
+/// The keys of a node. All fields are `None` if its gossip is plaintext.
 #[derive(Default)]
 pub(crate) struct KeyStore {
     pub(crate) channel: Option<Arc<Channel>>,

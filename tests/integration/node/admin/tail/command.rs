@@ -53,8 +53,8 @@ async fn tail_follows_nodes_that_join_and_reports_nodes_that_fail() {
 #[tokio::test(flavor = "multi_thread")]
 async fn plaintext_peers_and_unknown_names_are_reported() {
     let seed = unique_host();
-    let a = start_member("a", seed, seed, "").await;
-    let _b = start_member("b", unique_host(), seed, "").await;
+    let a = start_member("a", seed, seed, "insecure: true").await;
+    let _b = start_member("b", unique_host(), seed, "insecure: true").await;
     for (arguments, expected) in [
         ("", "from b are missing: it cannot be followed over plaintext gossip"),
         ("--node c", "cannot follow c: it is not a member"),
@@ -113,6 +113,6 @@ async fn peer_without_keys_is_reported_during_a_migration() {
     keys::generate(&file).unwrap();
     let keys = format!("keys_file: '{}', accept_plaintext_until: '{until}'", file.display());
     let a = start_member("a", seed, seed, &keys).await;
-    let _b = start_member("b", unique_host(), seed, "").await;
+    let _b = start_member("b", unique_host(), seed, "insecure: true").await;
     start_tail(&a, "").expect("still uses plaintext gossip");
 }

@@ -2,7 +2,9 @@
 
 use serde_json::json;
 use tidegate_admin::api::commands::CommandKind;
+use tidegate_cluster::transport::keyring::Keyring;
 use tidegate_http::balancing::sticky_cookie::{CookieKeys, Placement};
+use tidegate_test_support::cluster::SECRET;
 
 use super::app::Mode;
 use super::*;
@@ -13,7 +15,7 @@ const HOUR: u32 = 3600;
 /// The status of the backend that the user does not belong to.
 const MOVED: u16 = 202;
 
-/// Two backends, and the unencrypted cookie of a user whose requests go to `home`.
+/// Two backends, and the cookie of a user whose requests go to `home`.
 struct Site {
     nodes: Vec<TestNode>,
     home: App,
@@ -37,6 +39,9 @@ impl Site {
     fn cookie(&self, age: u32) -> String {
         let (name, value) = self.set_cookie.split(';').next().unwrap().split_once('=').unwrap();
         let keys = CookieKeys::default();
+        if self.nodes.len() > 1 {
+            keys.publish(Keyring::from_secret(SECRET).unwrap().roots());
+        }
         let placement = keys.read(name.as_bytes(), value.as_bytes()).unwrap();
         let placement = Placement { issued_at: placement.issued_at - age, ..placement };
         let mut value = Vec::new();

@@ -108,7 +108,8 @@ fn check_prerequisites(file: &File, field: &str, diagnostics: &mut Diagnostics<'
         diagnostics.error(field, message, hint);
     }
     if diagnostics.lacks_gossip_keys {
-        let message = "requires `cluster.keys_file`, because nodes send private keys to each other";
+        let message = "requires `cluster.keys_file` or `cluster.secret`, because nodes send private \
+                       keys to each other";
         diagnostics.error(field, message, crate::validate::cluster::ENCRYPTION_HINT);
     }
 }

@@ -19,7 +19,8 @@ rules:
 ";
 
 fn summary(text: &str) -> LimitSummary {
-    let loaded = tidegate_config::parse(text, "lb.yaml", Path::new(""));
+    let text = tidegate_test_support::cluster::with_secret(text);
+    let loaded = tidegate_config::parse(&text, "lb.yaml", Path::new(""));
     let plan = loaded.unwrap_or_else(|errors| panic!("{errors}")).plan;
     LimitSummary::new(&plan.rules, plan.cluster.as_ref())
 }

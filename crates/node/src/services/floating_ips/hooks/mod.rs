@@ -3,9 +3,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::net::IpAddr;
-use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -17,6 +16,7 @@ use tidegate_base::common::{NodeName, time};
 use tidegate_cluster::floating_ips::{FloatingIpPlan, FloatingIps};
 use tidegate_net::system::capabilities::drop_thread_capabilities;
 use tidegate_net::system::crash_guard::CrashGuard;
+use tidegate_net::system::hook::hook_command;
 
 const LOG_TARGET: &str = "tidegate::node::floating_ips::hooks";
 
@@ -275,11 +275,8 @@ impl Hooks {
 
     fn execute(&self, call: &Call) -> Result<(), String> {
         let (action, address) = (call.action.name(), call.address.to_string());
-        let mut command = Command::new(&call.program);
+        let mut command = hook_command(&call.program);
         command.args([action, &address, &call.interface, &self.node.to_string()]);
-        // Standard output may be the access log, and only the node may notify systemd.
-        command.stdin(Stdio::null()).stdout(io::stderr()).env_remove("NOTIFY_SOCKET");
-        command.process_group(0);
         self.elections.set_hook_running(call.address, true);
         let result = self.wait_for(command);
         self.elections.set_hook_running(call.address, false);
