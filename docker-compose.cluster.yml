@@ -4,18 +4,16 @@
 #
 #   curl http://127.0.0.1:8081/                                  node1; 8082 and 8083 are node2 and node3
 #   curl http://127.0.0.1:8091/apiA/users                        HTTP routing by path: /apiA and /apiB; 8092 and 8093 are node2 and node3
-#   http://127.0.0.1:9901/                                       the dashboard of node1; 9902 and 9903 are node2 and node3. The token is `try-it`.
+#   http://127.0.0.1:9901/                                       the dashboard of node1; 9902 and 9903 are node2 and node3.
+#   docker cp "$(docker-compose ps -q node1):/run/secrets/admin.token" - | tar -xO      print the token for the dashboard
 #   docker-compose exec node1 /tidegate members
 #   deploy/kill-a-node                                           kill a node under load and report the effect on clients
 #
 # The nodes discover each other by service name and can start in any order. Their configurations are in cluster-configs/
-# and are reloaded when they change. The dashboard is read-only unless you set `admin.tls` there, because published
-# ports do not reach the container over loopback. If a port is in use, set NODE1_PORT, NODE1_HTTP_PORT, NODE1_ADMIN_PORT
-# and so on.
+# and are reloaded when they change. If a port is in use, set NODE1_PORT, NODE1_HTTP_PORT, NODE1_ADMIN_PORT and so on.
 #
-# The nodes run as the unprivileged user 65532. To make a key file private, give it to that user on the host:
-#
-#   sudo chown 65532 cluster-configs/sample.keys && sudo chmod 600 cluster-configs/sample.keys
+# The first start generates the gossip key and the admin token in the volume `secrets`. `docker-compose down --volumes`
+# discards both. The token gives full control through the API, although the dashboard is read-only without `admin.tls`.
 #
 # deploy/docker-compose.floating-ip.yml adds a floating IP.
 
@@ -30,9 +28,11 @@ x-image: &image
 x-node: &node
   <<: *image
   # Mount the directory: editors replace files, and a mount of a single file would keep the old version.
-  volumes: ["./cluster-configs:/etc/tidegate:ro"]
+  volumes: ["./cluster-configs:/etc/tidegate:ro", "secrets:/run/secrets:ro"]
+  depends_on:
+    secrets: { condition: service_completed_successfully }
   # For `exec node1 /tidegate …`.
-  environment: { TIDEGATE_TOKEN_FILE: /etc/tidegate/admin.token }
+  environment: { TIDEGATE_TOKEN_FILE: /run/secrets/admin.token }
   networks: [private]
   cap_drop: [ALL]
   # Must exceed drain_delay plus shutdown_timeout, or the graceful shutdown is cut short.
@@ -48,13 +48,23 @@ x-backend: &backend
   stop_grace_period: 1s
 
 services:
-  node1:
-    <<: *node
+  secrets:
+    <<: *image
     build:
       context: .
       dockerfile: deploy/Dockerfile
       # The default profile, dist, compiles everything twice.
       args: { BUILD_PROFILE: release }
+    # A new volume takes its owner from this directory of the image, so the unprivileged user can write to it.
+    volumes: ["secrets:/var/lib/tidegate"]
+    working_dir: /var/lib/tidegate
+    command: ["keys", "generate", "--if-needed", "--with-token", "admin.token"]
+    network_mode: none
+    cap_drop: [ALL]
+    healthcheck: { disable: true }
+
+  node1:
+    <<: *node
     command: ["run", "--config", "/etc/tidegate/node1.yaml"]
     ports: ["127.0.0.1:${NODE1_PORT:-8081}:8080", "127.0.0.1:${NODE1_HTTP_PORT:-8091}:8088", "127.0.0.1:${NODE1_ADMIN_PORT:-9901}:9900"]
   node2:
@@ -75,6 +85,9 @@ services:
   backend3:
     <<: *backend
     command: ["backend-server", "--http", "--listen", "0.0.0.0:8081", "--name", "backend3"]
+
+volumes:
+  secrets:
 
 networks:
   private:

@@ -1,8 +1,8 @@
 # Node 3 of docker-compose.cluster.yml. The three files differ only in `node_name`, so the nodes
 # have the same configuration digest.
 
-# The dashboard and API require a token unless they listen on loopback. This sample token is public.
-admin: { listen: "0.0.0.0:9900", token_file: admin.token }
+# The `secrets` service generates the token and the key on the first start.
+admin: { listen: "0.0.0.0:9900", token_file: /run/secrets/admin.token }
 
 rules:
   - name: web
@@ -33,8 +33,7 @@ cluster:
   # Lists all three nodes by service name. A node skips its own entry.
   peers: ["node1:9090", "node2:9090", "node3:9090"]
   node_name: node3
-  # This sample key is public. Create your own with `tidegate keys generate`.
-  keys_file: sample.keys
+  keys_file: /run/secrets/cluster.keys
 
 # One node holds this address, and another takes it over if that node fails.
 # deploy/docker-compose.floating-ip.yml sets the variable.

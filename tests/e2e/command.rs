@@ -82,8 +82,15 @@ fn malformed_config_does_not_panic() {
 #[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
 fn valid_config_exits_0_and_usage_error_exits_2() {
     let Some(_permit) = acquire_permit(&[]) else { return };
+    // This directory stands in for the volume with the secrets of the Compose cluster.
+    let dir = tempfile::tempdir().unwrap();
+    let generate = ["keys", "generate", "--with-token", "admin.token"];
+    run(Command::new(binary()).args(generate).current_dir(&dir), node::DEFAULT_TIMEOUT);
     for name in ["node1", "node2", "node3", "single"] {
-        let file = crate::harness::repo_root().join(format!("cluster-configs/{name}.yaml"));
+        let example = repo_root().join(format!("cluster-configs/{name}.yaml"));
+        let file = dir.path().join("lb.yaml");
+        fs::write(&file, fs::read_to_string(example).unwrap().replace("/run/secrets/", ""))
+            .unwrap();
         let output = run_tidegate(&["check", "--config", file.to_str().unwrap()]);
         assert_eq!(output.status.code(), Some(0), "{name}: {}", combined_output(&output));
     }

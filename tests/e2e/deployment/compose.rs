@@ -163,26 +163,35 @@ impl Container {
         Host::from_netns(format!("/proc/{}/ns/net", self.inspect("{{.State.Pid}}")))
     }
 
+    /// Reads a generated secret. The container must be running.
+    fn secret(&self, name: &str) -> String {
+        let pid = self.inspect("{{.State.Pid}}");
+        std::fs::read_to_string(format!("/proc/{pid}/root/run/secrets/{name}")).unwrap()
+    }
+
     fn address(&self) -> String {
         self.inspect("{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}")
     }
 }
 
 /// A node's admin listener, queried inside its namespace because Docker's route may be cut.
-struct AdminClient(Host);
+struct AdminClient {
+    host: Host,
+    token: String,
+}
 
 impl AdminClient {
     fn from_container(container: &Container) -> AdminClient {
-        AdminClient(container.host())
+        AdminClient { host: container.host(), token: container.secret("admin.token") }
     }
 
     /// Fetches `/api/v1/{name}` from the node. Returns `Null` if the request fails.
     fn api_view(&self, name: &str) -> Value {
-        let token = "Authorization: Bearer try-it";
+        let token = format!("Authorization: Bearer {}", self.token.trim());
         let url = format!("http://127.0.0.1:9900/api/v1/{name}");
         let mut curl = Command::new("curl");
-        curl.args(["--silent", "--fail", "--max-time", "8", "--header", token, &url]);
-        let response = self.0.run_inside(|| try_run(&mut curl, DEFAULT_TIMEOUT));
+        curl.args(["--silent", "--fail", "--max-time", "8", "--header", &token, &url]);
+        let response = self.host.run_inside(|| try_run(&mut curl, DEFAULT_TIMEOUT));
         serde_json::from_slice(&response.map(|response| response.stdout).unwrap_or_default())
             .unwrap_or_default()
     }
@@ -348,6 +357,26 @@ fn cluster_heals_partition_and_avoids_stopped_backend() {
     ));
     // Only requests in flight when the backend died may fail.
     assert!(failures.len() <= 6, "{} failed:\n{}", failures.len(), failures.join("\n"));
+}
+
+#[test]
+#[ignore = "release: needs docker, docker-compose, root and a static binary"]
+fn secrets_are_generated_once_for_each_volume() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let cluster = ComposeCluster::up(&[]);
+    let secrets = || {
+        let nodes = NODES.map(|name| cluster.container(name));
+        wait_converged(&nodes);
+        ["cluster.keys", "admin.token"].map(|name| nodes[0].secret(name))
+    };
+    let first = secrets();
+    cluster.compose(&["down", "--timeout", "1"], 120);
+    cluster.compose(&["up", "--detach", "--no-build"], 120);
+    assert_eq!(secrets(), first);
+    cluster.down();
+    cluster.compose(&["up", "--detach", "--no-build"], 120);
+    let second = secrets();
+    assert!(second[0] != first[0] && second[1] != first[1]);
 }
 
 #[test]

@@ -82,6 +82,9 @@ fn load_text(text: &str) -> Result<Loaded, String> {
         .unwrap();
     let keys = format!("salt {}\nkey 1 {}\n", "7".repeat(32), "5".repeat(64));
     fs::write(dir.path().join("cluster.keys"), keys).unwrap();
+    for secret in ["cluster.keys", "token"] {
+        fs::set_permissions(dir.path().join(secret), fs::Permissions::from_mode(0o600)).unwrap();
+    }
     fs::write(&file, text).unwrap();
     let loaded = load(&file).map_err(|errors| errors.to_string())?;
     assert_show_round_trips(&loaded, dir.path(), text);
@@ -201,16 +204,11 @@ fn cluster_configs_load_and_nodes_share_one_digest() {
         let loaded = if needs_certificates {
             load_with_certificates(file)
         } else {
-            load(file).map_err(|errors| errors.to_string())
+            let text = fs::read_to_string(file).unwrap().replace("admin.token", "token");
+            load_text(&text.replace("/run/secrets/", "./"))
         };
         let loaded = loaded.unwrap_or_else(|errors| panic!("{errors}"));
-        if !needs_certificates {
-            assert_show_round_trips(&loaded, file.parent().unwrap(), &file.display().to_string());
-        }
-        // Git cannot store the permissions that a key file should have.
-        let warnings =
-            loaded.warnings.iter().filter(|w| !w.message.contains("sample.keys is readable"));
-        assert_eq!(warnings.count(), 0, "{}: {:?}", file.display(), loaded.warnings);
+        assert_eq!(loaded.warnings, [], "{}", file.display());
         if let Some(cluster) = &loaded.plan.cluster {
             let name = file.file_stem().unwrap().to_string_lossy();
             assert_eq!(*cluster.node_name.0, *name);
@@ -219,6 +217,23 @@ fn cluster_configs_load_and_nodes_share_one_digest() {
     }
     assert_eq!(digests.len(), 3);
     assert!(digests.iter().all(|digest| *digest == digests[0]), "{digests:?}");
+}
+
+#[test]
+fn deployment_examples_contain_no_key_or_token() {
+    let mut dirs = vec![root().join("cluster-configs"), root().join("deploy")];
+    while let Some(dir) = dirs.pop() {
+        for path in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
+            if path.is_dir() {
+                dirs.push(path);
+                continue;
+            }
+            let text = fs::read_to_string(&path).unwrap_or_default();
+            let has_key = text.lines().any(|line| line.trim_start().starts_with("key 1 "));
+            let is_token = path.to_string_lossy().ends_with("token");
+            assert!(!has_key && !is_token && !text.contains("PRIVATE KEY-"), "{}", path.display());
+        }
+    }
 }
 
 /// `up --build` builds each service that has a `build` key in turn. docker-compose 1.29 tries to
