@@ -2730,7 +2730,6 @@ components:
         boot_id: {type: "string", description: "Boot ID in hexadecimal."}
         config_digest: {type: "string", description: "Digest of the node's configuration; empty until received."}
         duplicate_name: {type: "boolean", description: "Whether another active member has the same name."}
-        ignores_zones: {type: "boolean", description: "Whether the node runs a version that does not place keys by zone; omitted if false."}
         key_fingerprints: {type: "array", items: {type: "string"}, description: "The fingerprint of each of `keys`, or an empty string where it is unknown."}
         keys: {type: "array", items: {type: "integer"}, description: "The IDs of the node's gossip keys, primary first; empty with plaintext gossip."}
         maintenance: {type: "boolean", description: "Whether the node is in maintenance."}

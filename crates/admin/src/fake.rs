@@ -230,7 +230,6 @@ fn member(name: &str, address: &str, state: &str, digest: &str, since_s: f64) ->
         boot_id: "0000000000bb".into(),
         version: "0.1.0".into(),
         zone: None,
-        ignores_zones: false,
         keys: vec![],
         key_fingerprints: vec![],
         since_s,

@@ -59,7 +59,6 @@ pub(crate) fn member(number: u8) -> MemberView {
         version: String::new(),
         keys: Vec::new(),
         zone: None,
-        ignores_zones: false,
         since: time::now(),
     }
 }

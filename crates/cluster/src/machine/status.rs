@@ -54,7 +54,6 @@ impl GossipMachine {
             version: self.setup.version.clone(),
             keys: self.key_ids(),
             zone: self.setup.zone.clone(),
-            ignores_zones: false,
             since: self.schedule.started_at,
         };
         self.roster.views(self.schedule.last_input_at, local, self.driver.failure_detection_time())

@@ -1,8 +1,8 @@
 //! Decides the steps of one change, on the node that received the command.
 //!
 //! The caller sends the request of each [`Step`] to its nodes and passes all results to
-//! [`Coordinator::advance`]. The change takes effect when it is decided, or, if older nodes prevent
-//! a decision, when the coordinator has stored it. Nodes that miss the commit fetch the revision later.
+//! [`Coordinator::advance`]. The change takes effect when it is decided. Nodes that miss the commit
+//! fetch the revision later.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,8 +22,6 @@ pub struct Mode {
     pub force: bool,
     /// Start a first revision although the members are no majority of the expected nodes.
     pub starts_cluster: bool,
-    /// Commit only what the voters have decided.
-    pub needs_decision: bool,
 }
 
 /// The steps of a change, in order.
@@ -209,9 +207,8 @@ impl Coordinator {
             };
             self.nodes.insert(node, progress);
         }
-        // No failure can undo the change after its decision, or else after the coordinator's commit.
-        let is_final =
-            phase == Phase::CommitRest || phase == Phase::CommitFirst && self.mode.needs_decision;
+        // No failure can undo the change after its decision.
+        let is_final = matches!(phase, Phase::CommitFirst | Phase::CommitRest);
         if !is_final && self.is_blocked() {
             self.failure.get_or_insert(Failure::Objection(phase));
         } else if !is_final && !self.mode.force && !self.keeps_majority() {
@@ -225,8 +222,8 @@ impl Coordinator {
             Phase::ActivateFirst => Some(Phase::VerifyFirst),
             Phase::VerifyFirst => Some(Phase::ActivateRest),
             Phase::ActivateRest => Some(Phase::VerifyAll),
-            Phase::VerifyAll if self.mode.needs_decision => Some(Phase::Decide),
-            Phase::VerifyAll | Phase::Decide => Some(Phase::CommitFirst),
+            Phase::VerifyAll => Some(Phase::Decide),
+            Phase::Decide => Some(Phase::CommitFirst),
             Phase::CommitFirst => Some(Phase::CommitRest),
             Phase::CommitRest | Phase::Abort => None,
         };
@@ -289,7 +286,10 @@ mod tests {
         loop {
             let (phase, to) = match coordinator.step() {
                 Step::Send { phase, to, .. } => (phase, to),
-                Step::Decide => panic!("the mode needs no decision"),
+                Step::Decide => {
+                    coordinator.record_decision(Ok(()));
+                    continue;
+                }
                 Step::Done(result) => return (steps, result),
             };
             steps.push((phase, to.iter().map(|node| node.0).collect()));
@@ -330,8 +330,11 @@ mod tests {
         let mode = Mode { allow_missing: true, ..Mode::default() };
         let lost = Objection::Unavailable(String::new());
         assert_eq!(run(mode, Phase::VerifyAll, &lost).1, Ok(()));
-        let older = Objection::Unsupported(String::new());
-        assert_eq!(run(mode, Phase::Validate, &older).1, Err(Failure::Objection(Phase::Validate)));
+        let disabled = Objection::Unsupported(String::new());
+        assert_eq!(
+            run(mode, Phase::Validate, &disabled).1,
+            Err(Failure::Objection(Phase::Validate))
+        );
 
         let members = [(NodeId(0), Ok(())), (NodeId(1), Ok(())), (NodeId(2), Err(lost.clone()))];
         let mut coordinator = Coordinator::new(extend(None, 1), members, mode);
@@ -343,9 +346,8 @@ mod tests {
     #[test]
     fn only_the_decision_determines_the_result() {
         for decision in [Ok(()), Err(Failure::InDoubt)] {
-            let mode = Mode { needs_decision: true, ..Mode::default() };
             let members = (0..2).map(|node| (NodeId(node), Ok(())));
-            let mut coordinator = Coordinator::new(extend(None, 1), members, mode);
+            let mut coordinator = Coordinator::new(extend(None, 1), members, Mode::default());
             let result = loop {
                 match coordinator.step() {
                     Step::Send { phase: Phase::CommitFirst, to, .. } => {

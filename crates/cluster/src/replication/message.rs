@@ -118,9 +118,8 @@ pub struct PeerStatus {
     pub confirmed: bool,
     /// The change that it is coordinating.
     pub coordinating: Option<RevisionId>,
-    /// Its acceptor. `None` for a version that does not vote.
-    #[serde(default)]
-    pub voter: Option<VoterStatus>,
+    /// Its acceptor.
+    pub voter: VoterStatus,
 }
 
 /// The response, in every protocol, to a request that was meant for another node.

@@ -15,6 +15,7 @@ use tidegate_base::common::NodeId;
 
 use super::history::{History, Revision, RevisionId};
 use super::message::{Objection, PeerStatus};
+use super::quorum::VoterStatus;
 
 /// An uncommitted revision is discarded if its coordinator does not confirm it for this long.
 pub const LEASE: Duration = Duration::from_secs(15);
@@ -78,14 +79,14 @@ impl<P> Replica<P> {
         self.confirmed
     }
 
-    /// The state to report to peers. `node` is this node's ID.
-    pub fn status(&self, node: NodeId) -> PeerStatus {
+    /// The state to report to peers. `node` is this node's ID, and `voter` describes its acceptor.
+    pub fn status(&self, node: NodeId, voter: VoterStatus) -> PeerStatus {
         PeerStatus {
             node,
             head: self.head().cloned(),
             confirmed: self.confirmed,
             coordinating: self.coordinating,
-            voter: None,
+            voter,
         }
     }
 
@@ -239,11 +240,14 @@ mod tests {
 
     use super::super::history::tests::extend;
     use super::*;
+    use crate::replication::quorum::Lifecycle;
 
     const SECOND: Duration = Duration::from_secs(1);
 
     fn status(node: u64, head: Option<&History>) -> PeerStatus {
-        Replica::<()>::new(head.cloned()).status(NodeId(node))
+        let voter =
+            VoterStatus { disk: 0, lifecycle: Lifecycle::Running, decision: None, has_vote: false };
+        Replica::<()>::new(head.cloned()).status(NodeId(node), voter)
     }
 
     fn majority_of(size: usize) -> impl Fn(&BTreeSet<NodeId>) -> bool {

@@ -30,11 +30,15 @@ pub(super) fn replication() -> Vec<Vec<u8>> {
     let decision = json!({ "index": 1, "id": 1, "voters": [voter], "history": history });
     let vote = json!({ "ballot": { "round": 1, "nonce": 1 }, "value": decision });
     let acceptor = json!({ "disk": 2, "decision": decision, "promised": null, "accepted": vote });
+    let status = json!({
+        "node": 1, "head": revision(1), "confirmed": true, "coordinating": 2,
+        "voter": { "disk": 2, "lifecycle": "running", "decision": null, "has_vote": false },
+    });
     let messages = [
         json!("status"),
         json!({ "validate": history }),
         json!({ "verify": { "id": 2, "force": false } }),
-        json!({ "status": { "node": 1, "head": revision(1), "confirmed": true, "coordinating": 2 } }),
+        json!({ "status": status }),
         json!({ "objection": { "rejected": "a" } }),
         json!({ "quorum": { "accept": { "base": decision, "vote": vote } } }),
         json!({ "acceptor": acceptor }),

@@ -94,8 +94,6 @@ pub struct MemberView {
     pub keys: Vec<u8>,
     /// The member's last known zone.
     pub zone: Option<Arc<str>>,
-    /// Whether the member is known to run a version that does not place keys by zone.
-    pub ignores_zones: bool,
     /// When `state` last changed.
     pub since: Instant,
 }
@@ -567,7 +565,6 @@ fn member_view(row: &MemberRecord) -> MemberView {
         version: meta_field(|meta| &meta.version),
         keys: row.meta.as_ref().map(|meta| meta.keys.clone()).unwrap_or_default(),
         zone: row.zone.name.clone(),
-        ignores_zones: false,
         since: row.since,
     }
 }

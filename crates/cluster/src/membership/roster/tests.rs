@@ -57,7 +57,6 @@ impl Fixture {
             version: String::new(),
             keys: Vec::new(),
             zone: None,
-            ignores_zones: false,
             since: self.started_at,
         };
         let views = self.roster.views(now, local, DETECTION_TIME).into_iter().skip(1);

@@ -43,8 +43,6 @@ pub struct Survey {
     pub listed: BTreeSet<NodeId>,
     /// The number of nodes that are expected to form the cluster. Only the first decision uses it.
     pub expected: usize,
-    /// Whether a member responded whose version has shared configuration, but does not vote.
-    pub has_older_node: bool,
 }
 
 impl Survey {
@@ -113,8 +111,7 @@ impl Survey {
     /// The voters to propose if a round is due and can succeed. A round is due if the voters should
     /// change, or if an earlier round has left a vote behind.
     pub fn due_voters(&self) -> Option<Vec<Voter>> {
-        // The first decision waits until no member runs a version that cannot vote.
-        if self.base.is_none() && self.has_older_node || !self.is_quorum(&self.electorate()) {
+        if !self.is_quorum(&self.electorate()) {
             return None;
         }
         let current = self.base.as_ref().map(|base| &base.voters);

@@ -59,8 +59,7 @@ fn voters_change_only_with_a_quorum_and_keep_a_running_majority() {
 }
 
 #[test]
-fn older_node_delays_the_first_decision_and_a_leftover_vote_is_completed() {
-    assert_eq!(Survey { has_older_node: true, ..survey(0, "rrf") }.due_voters(), None);
+fn leftover_vote_is_completed() {
     let mut survey = survey(3, "rrf");
     survey.responders.first_entry().unwrap().get_mut().1.has_vote = true;
     assert_eq!(survey.due_voters().map(|voters| voters.len()), Some(3));

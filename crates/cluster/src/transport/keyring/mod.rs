@@ -361,7 +361,7 @@ impl Keyring {
             let words: Vec<&str> = line.split_whitespace().collect();
             match words.as_slice() {
                 [] => {}
-                // These lines are comments, so that older releases accept the file.
+                // These lines are comments, so that 0.7.0 accepts the file.
                 ["#", "retired", id, digits] if retired.len() < MAX_KEYS => {
                     retired.extend(id.parse::<KeyId>().ok().zip(decode_hex::<SECRET_LEN>(digits)));
                 }

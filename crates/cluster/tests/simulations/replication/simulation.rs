@@ -1,5 +1,6 @@
 //! Runs replicas and coordinators on a simulated network in virtual time. Only a node's `disk`
-//! persists when the node is killed.
+//! persists when the node is killed. The vote has its own model, so a change counts as decided here
+//! when its coordinator stores it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -7,6 +8,7 @@ use std::time::{Duration, Instant};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tidegate_base::common::{NodeId, time};
+use tidegate_cluster::replication::quorum::{Lifecycle, VoterStatus};
 use tidegate_cluster::replication::{
     Coordinator, Digest, Failure, History, Mode, Objection, PeerStatus, Replica, Request, Revision,
     RevisionId, Step,
@@ -208,7 +210,13 @@ impl Simulation {
         let replica = node.replica.as_mut().unwrap();
         match request {
             Request::Status => {
-                return Ok(Some((replica.status(NodeId(index as u64)), node.disk.clone())));
+                let voter = VoterStatus {
+                    disk: 0,
+                    lifecycle: Lifecycle::Running,
+                    decision: None,
+                    has_vote: false,
+                };
+                return Ok(Some((replica.status(NodeId(index as u64), voter), node.disk.clone())));
             }
             Request::Reserve(proposal) => replica.reserve(now, proposal)?,
             Request::Validate(proposal) => {
@@ -284,12 +292,30 @@ impl Simulation {
                 replica.set_coordinating(Some(change.id));
             }
         }
-        match change.coordinator.as_ref().unwrap().step() {
+        self.start_step(index);
+    }
+
+    fn start_step(&mut self, index: usize) {
+        let node = &mut self.nodes[index];
+        let (change, replica) = (node.change.as_mut().unwrap(), node.replica.as_mut().unwrap());
+        let coordinator = change.coordinator.as_mut().unwrap();
+        match coordinator.step() {
             Step::Send { to, .. } if to.is_empty() => self.advance(index),
             Step::Send { request, to, .. } => {
                 self.broadcast(index, &request, to.iter().map(|node| node.0 as usize).collect());
             }
-            Step::Decide => panic!("this simulation covers changes without a decision"),
+            Step::Decide => {
+                let decided = replica.prepare_commit(change.id).map(|commit| commit.0.clone()).ok();
+                coordinator.record_decision(if decided.is_some() {
+                    Ok(())
+                } else {
+                    Err(Failure::Superseded)
+                });
+                if let Some(history) = decided {
+                    self.store(index, history);
+                }
+                self.start_step(index);
+            }
             Step::Done(result) => {
                 self.results.insert(change.id, result);
                 replica.set_coordinating(None);

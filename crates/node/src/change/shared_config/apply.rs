@@ -123,13 +123,8 @@ impl Replicator {
         let revision = proposal.head().clone();
         // Repeating an apply only checks that all nodes are reachable and accept the bundle.
         let ChangeOptions { allow_missing, force, .. } = options;
-        let mode = Mode {
-            dry_run: options.dry_run || is_unchanged,
-            allow_missing,
-            force,
-            starts_cluster,
-            needs_decision: true,
-        };
+        let mode =
+            Mode { dry_run: options.dry_run || is_unchanged, allow_missing, force, starts_cluster };
         let may_impose = force || starts_cluster;
         let mut coordinator = Coordinator::new(proposal, reachability, mode);
         self.shared.replica.lock().set_coordinating(Some(revision.id));

@@ -52,8 +52,8 @@ impl Replicator {
     /// The status that this node reports to its peers.
     pub(super) fn local_status(&self) -> Result<PeerStatus, Objection> {
         let id = self.local_id().ok_or_else(starting)?;
-        let voter = Some(self.voter_status());
-        Ok(PeerStatus { voter, ..self.shared.replica.lock().status(id) })
+        let voter = self.voter_status();
+        Ok(self.shared.replica.lock().status(id, voter))
     }
 
     /// Executes `request`, and returns the response with its payload.

@@ -73,9 +73,9 @@ impl Replicator {
             if self.has_newer_decision(status) {
                 // It must not count toward the quorum of an outdated decision.
                 *result = Err(Objection::Unavailable("did not send its decision".to_owned()));
-            } else if let Some(voter_status) = status.voter {
-                let voter = voter(member, voter_status.disk);
-                survey.responders.insert(voter.id, (voter, voter_status));
+            } else {
+                let voter = voter(member, status.voter.disk);
+                survey.responders.insert(voter.id, (voter, status.voter));
             }
         }
         survey.listed = self.replicating_members().iter().map(|member| member.node_id).collect();

@@ -91,7 +91,7 @@ impl Replicator {
 
     /// Whether the peer with this `status` knows a newer decision than this node.
     pub(super) fn has_newer_decision(&self, status: &PeerStatus) -> bool {
-        status.voter.and_then(|voter| voter.decision) > self.shared.acceptor.current().rank()
+        status.voter.decision > self.shared.acceptor.current().rank()
     }
 
     /// Learns the decision of `member` if its `status` shows a newer one.
