@@ -13,6 +13,9 @@ use crate::common::text::percent;
 /// Maximum number of layers of URL encoding in which secrets are recognized.
 const MAX_ENCODING_LAYERS: usize = 4;
 
+/// The parameter of an authorization code (RFC 6749, section 4.1.2). Its name alone is too common to mask.
+const OAUTH_CODE: &str = "code";
+
 /// Text that indicates a parameter, a JWT or an encoded URL in a path segment. Any other segment is
 /// a name, such as `Bearer%20bonds.pdf`.
 const SEGMENT_MARKERS: [&str; 5] = ["=", "eyJ", "%3", "%25", "%40"];
@@ -63,9 +66,15 @@ impl<'a> Scanner<'a> {
     /// Appends the byte range of each secret in `query` to `secrets`. `offset` is the position of
     /// `query` in the text that is masked.
     fn scan(&self, query: &str, mut offset: usize, secrets: &mut Vec<Range<usize>>) {
+        let has_oauth_code = self.has_oauth_code(query);
         for parameter in query.split('&') {
             let end = offset + parameter.len();
-            secrets.extend(self.secret_start(parameter).map(|start| offset + start..end));
+            let start = if has_oauth_code && is_code(parameter) {
+                Some(OAUTH_CODE.len() + 1)
+            } else {
+                self.secret_start(parameter)
+            };
+            secrets.extend(start.map(|start| offset + start..end));
             offset = end + 1;
         }
     }
@@ -95,6 +104,9 @@ impl<'a> Scanner<'a> {
         if has_jwt(text) || text.split(['&', ';', '?', '#']).any(|pair| self.is_secret_pair(pair)) {
             return true;
         }
+        if self.has_oauth_code(text) {
+            return true;
+        }
         let decoded = form_decode(text);
         layers > 0
             && decoded != text
@@ -121,8 +133,25 @@ impl<'a> Scanner<'a> {
 
     fn hides(&self, name: &str, value: &str) -> bool {
         // A phrase such as `token ring` is not a secret in any output.
-        self.mask.hides_parameter(name) || (self.is_secret)(name, value) && !is_phrase(value)
+        self.mask.hides_parameter(name)
+            || (self.is_secret)(name, value) && !is_phrase(value)
+            || name == OAUTH_CODE
+                && value.split('.').any(looks_secret)
+                && !self.mask.is_public(name)
     }
+
+    /// Whether `query` has the `code` and `state` of an OAuth authorization response.
+    fn has_oauth_code(&self, query: &str) -> bool {
+        let parameters = || query.split(['&', '?', '#']);
+        query.contains("state=")
+            && parameters().any(|parameter| parameter.starts_with("state="))
+            && parameters().any(is_code)
+            && !self.mask.is_public(OAUTH_CODE)
+    }
+}
+
+fn is_code(parameter: &str) -> bool {
+    parameter.split_once('=').is_some_and(|(name, value)| name == OAUTH_CODE && !value.is_empty())
 }
 
 /// Whether `text` needs no scan for embedded secrets. It must contain no parameter delimiter, no

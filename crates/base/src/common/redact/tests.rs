@@ -70,6 +70,25 @@ fn secrets_are_found_at_any_position_and_encoding() {
 }
 
 #[test]
+fn oauth_code_is_masked_beside_a_state_or_if_it_looks_random() {
+    let unmasked = SecretNames { public: vec!["code".into()], ..SecretNames::default() };
+    for (url, expected) in [
+        ("/cb?code=a1&state=b2", "/cb?code=***&state=b2"),
+        ("/cb#state=b2&code=a1", "/cb#state=b2&code=***"),
+        ("/cb?code=3f9a1c07d2be4856a0f1", "/cb?code=***"),
+        ("/cb?code=4%2F0AeaYSHD7q-Lw2k9XzRtUv5bN", "/cb?code=***"),
+        ("/cb?code=6f1d2c3e-8a4b-4c5d-9e6f-7a8b9c0d1e2f.1a2b", "/cb?code=***"),
+        ("/login?next=%2Fcb%3Fcode%3Da1%26state%3Db2", "/login?next=***"),
+    ] {
+        assert_eq!(Mask::DEFAULT.url(url), expected);
+        assert_eq!(Mask([&unmasked, SecretNames::NONE]).url(url), url);
+    }
+    for url in ["/shop?code=SUMMER25", "/a?zip_code=10115&state=BE", "/a?code=404&estate=1"] {
+        assert_eq!(Mask::DEFAULT.url(url), url);
+    }
+}
+
+#[test]
 fn secrets_inside_header_values_are_masked() {
     let names = listing("ssn");
     let mask = Mask([&names, SecretNames::NONE]);
