@@ -3,17 +3,20 @@
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind};
 use std::os::fd::AsFd as _;
-use std::os::unix::fs::FileTypeExt as _;
+use std::os::unix::fs::{FileTypeExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
 use tidegate_base::common::redact::redact_path;
+
+/// The mode of a new log, which has client addresses, user names and URLs.
+const MODE: u32 = 0o640;
 
 /// Opens `path` for appending. Errors name the path.
 pub(super) fn open(path: &Path) -> io::Result<File> {
     // Opening a named pipe for reading too avoids waiting for its reader, which would block startup,
     // reloads and shutdown.
     let is_pipe = fs::metadata(path).is_ok_and(|metadata| metadata.file_type().is_fifo());
-    let opened = OpenOptions::new().append(true).create(true).read(is_pipe).open(path);
+    let opened = OpenOptions::new().append(true).create(true).read(is_pipe).mode(MODE).open(path);
     opened.or_else(|error| dup_standard_stream(path).unwrap_or(Err(error))).map_err(|error| {
         let hint = match error.kind() {
             ErrorKind::ReadOnlyFilesystem => {
@@ -38,4 +41,18 @@ fn dup_standard_stream(path: &Path) -> Option<io::Result<File>> {
         _ => return None,
     };
     Some(descriptor.map(File::from))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
+    use super::*;
+
+    #[test]
+    fn other_users_cannot_read_a_new_log() {
+        let dir = tempfile::tempdir().unwrap();
+        let log = open(&dir.path().join("access.log")).unwrap();
+        assert_eq!(log.metadata().unwrap().permissions().mode() & !0o100_640, 0);
+    }
 }
