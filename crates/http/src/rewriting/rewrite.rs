@@ -43,6 +43,17 @@ impl Rewrite {
         self.template.max_group()
     }
 
+    /// The backend's path for a request for `path` whose captures are ordinary names.
+    pub fn sample_path(&self, path: &str) -> String {
+        let target = self.apply(path, None, Some(&Captures::sample()));
+        target.map(|target| target.path).unwrap_or_default()
+    }
+
+    /// Whether the new path is `/{1}` or another capture without any fixed part.
+    pub fn is_only_a_capture(&self) -> bool {
+        self.max_group() > 0 && self.sample_path("/") == format!("/{}", Captures::sample().get(1))
+    }
+
     /// The target for a request with `normalized_path` and `query`. Returns `None` if any backend
     /// could find a dot segment in the new path. A capture that starts or ends inside a segment can
     /// produce one, as `^/img(.*)` does for `/img../secret`.

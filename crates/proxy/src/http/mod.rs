@@ -42,7 +42,9 @@ pub(crate) use downstream::h3::serve_http3;
 pub use error::reason_labels;
 pub(crate) use explain::explain_request;
 pub(crate) use record::request_strings::RequestStrings;
-pub use route::{Protections, Route, RouteCache, RouteMirror, RouteParts, RuleCache};
+pub use route::{
+    Protections, Route, RouteCache, RouteMirror, RouteParts, RuleCache, opens_backend,
+};
 pub use rule::HttpRule;
 pub use rule::identity_headers::matched_identity_headers;
 pub use rule::matches::{ShadowedRoute, capture_patterns, find_shadowed, match_plans};

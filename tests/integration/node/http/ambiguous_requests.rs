@@ -16,7 +16,7 @@ const PRIVATE: &str = "access: { allow: [10.0.0.0/8] }";
 /// The client 127.0.0.1 is a trusted proxy, and so is the node when it connects to itself.
 const PROXY: u8 = 1;
 
-struct Site {
+pub(super) struct Site {
     node: TestNode,
     _backends: [Backend; 2],
 }
@@ -24,7 +24,7 @@ struct Site {
 impl Site {
     /// Starts a rule with `keys`, in which `APP` and `OTHER` stand for two backends, and `SELF` for the
     /// node's address. The backends return the request's lines in `X-Head`.
-    async fn start(keys: &str) -> Site {
+    pub(super) async fn start(keys: &str) -> Site {
         let respond = |head: &str| {
             let head = head.trim_end().replace("\r\n", "|");
             format!(
@@ -49,7 +49,7 @@ impl Site {
         send(&self.node, client, lines[0], &lines[1..]).await
     }
 
-    async fn assert_statuses(&self, client: u8, cases: &[(&str, u16)]) {
+    pub(super) async fn assert_statuses(&self, client: u8, cases: &[(&str, u16)]) {
         for (request, expected) in cases {
             let response = self.send(client, request).await;
             assert_eq!(status(&response), *expected, "{request}\n{response}");
@@ -62,7 +62,7 @@ impl Site {
         assert!(response.contains(&line), "{request}\n{response}");
     }
 
-    async fn notes(&self, path: &str, headers: &[&str]) -> String {
+    pub(super) async fn notes(&self, path: &str, headers: &[&str]) -> String {
         let url = format!("http://localhost:8001{path}");
         let request = json!({ "url": url, "client": "127.0.0.1", "headers": headers });
         let request: ExplainRequest = serde_json::from_value(request).unwrap();

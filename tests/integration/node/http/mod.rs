@@ -2,6 +2,7 @@
 
 mod alt_svc;
 mod ambiguous_requests;
+mod backend_readings;
 mod cache;
 mod cache_explain;
 mod cors;

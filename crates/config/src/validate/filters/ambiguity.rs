@@ -1,9 +1,9 @@
-//! Warnings for the protections that `http.reject_ambiguous: false` exposes.
+//! Finds the protections that a rewritten path or `http.reject_ambiguous: false` exposes.
 
 use std::collections::HashSet;
 
 use tidegate_base::common::Endpoint;
-use tidegate_proxy::http::Protections;
+use tidegate_proxy::http::{Protections, opens_backend};
 use tidegate_proxy::plan::http_plan::{HttpPlan, RoutePlan};
 use tidegate_proxy::upstream::PoolPlan;
 
@@ -12,8 +12,8 @@ use super::{Diagnostics, RouteRecord, RuleContext};
 /// Maximum number of route pairs that are compared in one rule.
 const MAX_COMPARISONS: usize = 2_000_000;
 
-/// Warns once for each `reject_ambiguous: false` that lets a request evade a protection. `pool` has the
-/// rule's default backends.
+/// Rejects each open route to all paths of a protected backend, and warns once for each
+/// `reject_ambiguous: false` that lets a request evade a protection. `pool` has the rule's default backends.
 pub(super) fn check(
     http: &HttpPlan,
     pool: &PoolPlan,
@@ -21,7 +21,10 @@ pub(super) fn check(
     context: RuleContext<'_>,
     diagnostics: &mut Diagnostics<'_>,
 ) {
-    if http.all_options().all(|options| options.rejects_ambiguous) {
+    let is_open = |plan: &RoutePlan| opens_backend(plan, http.parent_of(plan));
+    if http.all_options().all(|options| options.rejects_ambiguous)
+        && !http.routes.iter().any(is_open)
+    {
         return;
     }
     let default_route = http.default_route();
@@ -41,6 +44,12 @@ pub(super) fn check(
         routes.push(ComparedRoute::new(label, context.path, &default_route, None, [pool]));
     }
     let protected = Vec::from_iter(routes.iter().filter(|route| !route.barriers.is_empty()));
+    let catch_alls = Vec::from_iter(routes.iter().filter(|route| route.plan.is_catch_all()));
+    for route in &routes[..http.routes.len()] {
+        if route.plan.options.rejects_ambiguous && is_open(route.plan) {
+            route.check_open_backend(&catch_alls, diagnostics);
+        }
+    }
     let lenient = routes
         .iter()
         .filter(|route| !route.plan.options.rejects_ambiguous && !route.backends.is_empty());
@@ -79,6 +88,39 @@ impl<'a> ComparedRoute<'a> {
         let backends = backends.map(|backend| &backend.address).collect();
         let barriers = Protections::barriers_of(plan, parent);
         ComparedRoute { label, path, plan, barriers, backends }
+    }
+
+    /// Reports this route if one of the `catch_alls` protects the backend whose paths it publishes.
+    /// At run time, the ambiguity check rejects all of its requests.
+    fn check_open_backend(&self, catch_alls: &[&Self], diagnostics: &mut Diagnostics<'_>) {
+        let for_host = |host: &str| {
+            let lists_host = |other: &&&Self| {
+                other.plan.matches.hosts.iter().any(|pattern| covers(pattern, host))
+            };
+            let for_any_host =
+                || catch_alls.iter().find(|other| other.plan.matches.hosts.is_empty());
+            catch_alls.iter().find(lists_host).or_else(for_any_host)
+        };
+        let hosts = self.plan.matches.hosts.iter().map(String::as_str);
+        let hosts = hosts.chain(self.plan.matches.hosts.is_empty().then_some(""));
+        for other in hosts.filter_map(for_host) {
+            if other.plan.rewrite.is_none()
+                && other.plan.strip_prefix.is_none()
+                && other.plan.backend_host() == self.plan.backend_host()
+                && !self.backends.is_disjoint(&other.backends)
+                && let Some(key) = other.barriers.missing_from(&self.barriers)
+            {
+                let setting = if self.plan.rewrite.is_some() { "rewrite" } else { "strip_prefix" };
+                let message = format!(
+                    "lets clients reach every path of the backend, which bypasses the {key} of {}",
+                    other.label
+                );
+                let hint = "protect this route too, or rewrite it to a public directory; if the whole \
+                            backend may be public, set `http: { reject_ambiguous: false }` here";
+                diagnostics.unsafe_setting(&format!("{}.{setting}", self.path), message, hint);
+                return;
+            }
+        }
     }
 
     /// Describes the first protection that a request for this route could evade.

@@ -43,6 +43,17 @@ pub enum Alternative {
     IncidentallyUnrouted,
 }
 
+impl Alternative {
+    /// The index of the route, if there is one.
+    #[inline]
+    pub fn index(self) -> Option<usize> {
+        match self {
+            Alternative::Route(index) => Some(index),
+            Alternative::Unrouted | Alternative::IncidentallyUnrouted => None,
+        }
+    }
+}
+
 /// One way in which a backend may read a request.
 #[derive(Clone, Copy, Debug)]
 pub struct Reading<'a> {

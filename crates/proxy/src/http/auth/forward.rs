@@ -10,13 +10,14 @@ use tidegate_base::common::time::timer::Timer;
 use tidegate_http::forward::{copy_fields, has_conditional_headers};
 use tidegate_http::message::body::Frame;
 use tidegate_http::message::header_list::HeaderList;
-use tidegate_http::message::sink::HeadSink;
-use tidegate_http::message::{Framing, ResponseHead};
+use tidegate_http::message::sink::{FieldSink as _, HeadSink};
+use tidegate_http::message::{Field, Framing, ResponseHead};
 use tidegate_http::rewriting::edits::Edits;
 use tidegate_http::transport::body::BodyTransfer;
 use tidegate_http::transport::h2::ClientKey;
 use tokio::time::timeout_at;
 
+use super::method_override::{Override, overriding_method};
 use crate::http::error::{ProxyError, RequestReason};
 use crate::http::fetch::{
     Attempt, BodyEnd, Caller, CallerIo, ConnectionPolicy, FetchRequest, ReceivedResponse,
@@ -74,8 +75,9 @@ impl<'a> AuthRequest<'a> {
         timer: &'a mut Timer,
         deadline: Instant,
     ) -> Result<Decision, ProxyError> {
-        let has_connection_auth =
-            self.request.sends_connection_auth(self.route, |out| self.write_head(out, false));
+        let has_connection_auth = self
+            .request
+            .sends_connection_auth(self.route, |out| self.write_head(out, &Variation::default()));
         let private_scope =
             self.private_connections
                 .scope_for(self.owner(), has_connection_auth, || std::iter::once(pool));
@@ -83,7 +85,7 @@ impl<'a> AuthRequest<'a> {
             auth: self,
             timer,
             private_scope,
-            is_unconditional: false,
+            variation: Variation::default(),
             decision: None,
             trace: self.request.trace.as_ref().map(|trace| trace.fork(Purpose::Auth)),
         };
@@ -98,10 +100,9 @@ impl<'a> AuthRequest<'a> {
         result.map_err(|reason| ProxyError::upstream(503, reason))
     }
 
-    /// Writes the subrequest's head. `is_unconditional` omits the client's `If-*` and `Range` headers.
-    fn write_head(&self, out: &mut impl HeadSink, is_unconditional: bool) {
+    fn write_head(&self, out: &mut impl HeadSink, variation: &Variation) {
         let reserved = self.rule.identity_headers.names();
-        self.request.write_auth_head(out, (self.route, self.plan), reserved, is_unconditional);
+        self.request.write_auth_head(out, (self.route, self.plan), reserved, variation);
     }
 
     /// Identifies the client for which an NTLM or Negotiate connection to the auth service is kept.
@@ -110,12 +111,21 @@ impl<'a> AuthRequest<'a> {
     }
 }
 
+/// The ways in which a subrequest differs from the client's request.
+#[derive(Default)]
+pub(in crate::http) struct Variation {
+    /// Omits the client's `If-*` and `Range` headers.
+    pub(in crate::http) is_unconditional: bool,
+    /// Replaces the request's method.
+    pub(in crate::http) method: Option<String>,
+}
+
 /// The [`Caller`] for an auth service.
 struct Subrequest<'a> {
     auth: AuthRequest<'a>,
     timer: &'a mut Timer,
     private_scope: Option<Box<PrivateScope>>,
-    is_unconditional: bool,
+    variation: Variation,
     decision: Option<Decision>,
     trace: Option<Trace>,
 }
@@ -127,16 +137,40 @@ enum Body {
 }
 
 impl Subrequest<'_> {
-    /// Gets the auth service's decision. If the client's conditional or range headers caused a 304,
-    /// 412 or 416, the subrequest is repeated without them.
+    /// Gets the auth service's decision on each method that the backend may run.
     async fn decide(&mut self, pool: &Arc<Pool>) -> Result<Decision, RequestReason> {
+        let AuthRequest { request, route, .. } = self.auth;
+        let mut decision = self.decide_method(pool).await?;
+        if let Decision::Allow { client_headers, .. } = &mut decision
+            && route.options.rejects_ambiguous
+            && let Override::Method(method) =
+                request.head.with_head(|head| overriding_method(head, route))
+        {
+            self.variation.method = Some(method);
+            match Box::pin(self.decide_method(pool)).await? {
+                // Either response can renew the session's cookie.
+                Decision::Allow { client_headers: later, .. } => {
+                    let is_new =
+                        |field: &Field<'_>| !client_headers.iter().any(|known| known == *field);
+                    let added = Vec::from_iter(later.iter().filter(is_new));
+                    client_headers.add_all(added.into_iter());
+                }
+                denial @ Decision::Deny(_) => return Ok(denial),
+            }
+        }
+        Ok(decision)
+    }
+
+    /// Gets the decision on one method. If the client's conditional or range headers caused a 304,
+    /// 412 or 416, the subrequest is repeated without them.
+    async fn decide_method(&mut self, pool: &Arc<Pool>) -> Result<Decision, RequestReason> {
         let decision = self.fetch_decision(pool).await?;
         // The client's conditions are about the backend's resource, not about this response.
         if let Decision::Deny(denial) = &decision
             && matches!(denial.cause.status, 304 | 412 | 416)
             && self.auth.request.head.with_head(has_conditional_headers)
         {
-            self.is_unconditional = true;
+            self.variation.is_unconditional = true;
             return self.fetch_decision(pool).await;
         }
         Ok(decision)
@@ -245,9 +279,9 @@ impl Caller for Subrequest<'_> {
     fn write_head(&self, out: &mut OutgoingHead, _: &Lease) {
         match &self.trace {
             Some(trace) => {
-                self.auth.write_head(&mut trace.propagate(out, Edits::NONE), self.is_unconditional)
+                self.auth.write_head(&mut trace.propagate(out, Edits::NONE), &self.variation)
             }
-            None => self.auth.write_head(out, self.is_unconditional),
+            None => self.auth.write_head(out, &self.variation),
         }
     }
 

@@ -3,12 +3,13 @@
 mod basic;
 mod forward;
 mod jwt;
+pub(super) mod method_override;
 mod threads;
 
 use std::sync::Arc;
 
 pub(super) use basic::{BasicAuth, Verdict};
-pub(super) use forward::{AuthRequest, Decision};
+pub(super) use forward::{AuthRequest, Decision, Variation};
 use jwt::JwtCounters;
 pub(super) use jwt::{AcceptedToken, JwtAuth};
 pub use threads::PasswordThreads;

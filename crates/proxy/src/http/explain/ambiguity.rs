@@ -82,6 +82,11 @@ fn describe_finding(cx: &HeadersContext<'_>, finding: &Finding<'_>) -> String {
             return "the route decodes a `%2F` or `%0A` that the auth service receives encoded"
                 .to_owned();
         }
+        Finding::MethodForAuth => {
+            return "the auth service cannot approve the method, because the request overrides it \
+                    with several methods or with an invalid one"
+                .to_owned();
+        }
         Finding::Unknown => {
             return "the readings of this request cannot be checked, because there are too many, \
                     a host name is percent-encoded, or a path override is invalid"

@@ -13,6 +13,7 @@ use tidegate_http::template::{EditVariable, Values};
 use tidegate_http::uri::path;
 
 use super::Request;
+use crate::http::auth::Variation;
 use crate::http::backend_head::{BackendHead, PENDING_HOST};
 use crate::http::route::Route;
 use crate::plan::auth_plan::ForwardPlan;
@@ -230,7 +231,7 @@ impl Request {
         out: &mut impl HeadSink,
         (route, plan): (&Route, &ForwardPlan),
         reserved: &[String],
-        is_unconditional: bool,
+        variation: &Variation,
     ) {
         let is_hidden_cookie = |name: &[u8]| self.hides_cookie(route, name);
         self.head.with_head(|head| {
@@ -244,9 +245,10 @@ impl Request {
                 request_id: self.head.request_id(),
                 reserved,
                 hidden_cookies: if self.binding.is_some() { Some(&is_hidden_cookie) } else { None },
-                is_unconditional,
+                is_unconditional: variation.is_unconditional,
             };
-            write_subrequest(out, head, &subrequest);
+            let method = variation.method.as_deref().unwrap_or(head.method);
+            write_subrequest(out, &RequestHead { method, ..*head }, &subrequest);
         });
     }
 

@@ -16,7 +16,7 @@ use tidegate_limits::request_limits::charge::CostSource;
 
 use crate::http::rule::plan_error::HttpPlanError;
 use crate::plan::auth_plan::AuthMethod;
-use crate::plan::http_plan::{HeaderEdits, HttpOptions};
+use crate::plan::http_plan::{HeaderEdits, HttpOptions, RoutePlan};
 
 /// Header edits with the templates for their values.
 #[derive(Default)]
@@ -30,10 +30,11 @@ pub(in crate::http) struct RouteEdits {
 }
 
 /// `strip_prefix` and `rewrite_prefix`.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::http) struct PrefixRewrite {
     pub(in crate::http) strip: String,
     pub(in crate::http) replacement: String,
-    matching: PathMatching,
+    is_decoded: bool,
 }
 
 impl RouteEdits {
@@ -151,26 +152,20 @@ impl RouteEdits {
 }
 
 impl PrefixRewrite {
-    pub(super) fn new(
-        strip: Option<&str>,
-        replacement: Option<&str>,
-        matching: PathMatching,
-    ) -> Option<Self> {
-        let replacement = replacement.unwrap_or_default().to_owned();
+    pub(super) fn new(plan: &RoutePlan) -> Option<Self> {
+        let (strip, matching) = (plan.strip_prefix.as_deref(), plan.options.path_matching);
+        let replacement = plan.rewrite_prefix.clone().unwrap_or_default();
         let strip = match matching {
             PathMatching::Normalized => strip?.to_owned(),
             PathMatching::Decoded => path::decode_slashes(strip?),
         };
-        Some(PrefixRewrite { strip, replacement, matching })
+        Some(PrefixRewrite { strip, replacement, is_decoded: matching == PathMatching::Decoded })
     }
 
     /// Spells `path` so that it starts with the prefix whenever routes read it as below the prefix.
     #[inline]
     pub(in crate::http) fn respell<'p>(&self, path: &'p str) -> Cow<'p, str> {
-        match self.matching {
-            PathMatching::Normalized => Cow::Borrowed(path),
-            PathMatching::Decoded => path::decode_prefix(path, &self.strip),
-        }
+        if self.is_decoded { path::decode_prefix(path, &self.strip) } else { Cow::Borrowed(path) }
     }
 
     pub(in crate::http) fn replace<'p>(&self, path: &'p str) -> Cow<'p, str> {

@@ -1,5 +1,6 @@
 //! A route at run time.
 
+mod aliases;
 mod cache;
 mod edits;
 mod groups;
@@ -11,6 +12,9 @@ use std::borrow::Cow;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use aliases::Aliases;
+pub(super) use aliases::link_aliases;
+pub use aliases::opens_backend;
 pub use cache::{RouteCache, RuleCache};
 pub(super) use edits::{PrefixRewrite, RouteEdits};
 pub(super) use groups::Groups;
@@ -50,6 +54,7 @@ pub struct Route {
     pub(super) cache: Option<Box<RouteCache>>,
     pub(super) prefix: Option<PrefixRewrite>,
     pub(super) rewrite: Option<Rewrite>,
+    pub(super) aliases: Aliases,
     /// Set if a template of the route uses captures.
     pub(super) capture_patterns: Option<CapturePatterns>,
     /// `http.request_buffer` in bytes. 0 streams every body.
@@ -152,6 +157,7 @@ impl Route {
             }
             _ => None,
         };
+        let prefix = PrefixRewrite::new(plan);
         Ok(Route {
             cache,
             rewrite: plan.rewrite.clone(),
@@ -162,11 +168,8 @@ impl Route {
             action,
             access_log: plan.access_log.clone(),
             filters: Filter::for_route(plan, parent, &parts, rule_filters),
-            prefix: PrefixRewrite::new(
-                plan.strip_prefix.as_deref(),
-                plan.rewrite_prefix.as_deref(),
-                options.path_matching,
-            ),
+            aliases: Aliases::new(plan, parent, prefix.as_ref()),
+            prefix,
             uses_backend_host: request_edits.uses_backend_host()
                 || response_edits.uses_backend_host(),
             sets_authorization: request_edits.edits.writes("Authorization"),

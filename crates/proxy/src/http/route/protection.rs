@@ -155,6 +155,16 @@ impl Protections {
         barriers.find(|required| required.is_evaded(other, client)).map(Protection::key)
     }
 
+    /// Whether a barrier rejects any client. An access list that allows all addresses does not.
+    pub(super) fn has_barrier(&self) -> bool {
+        self.0.iter().any(|protection| match protection {
+            Protection::Access(access) => {
+                access.has_geo() || access.boundaries().any(|ip| !access.allows(ip))
+            }
+            other => other.is_barrier(),
+        })
+    }
+
     pub(super) fn is_blocking(&self) -> bool {
         self.0.iter().any(|protection| matches!(protection, Protection::Blocked))
     }

@@ -23,7 +23,7 @@ use tidegate_limits::request_limits::RequestLimit;
 use tidegate_net::tls::ManagedCertificates;
 
 use super::filter::RuleFilters;
-use super::route::{Route, RouteEdits, RouteParts, RuleCache};
+use super::route::{Route, RouteEdits, RouteParts, RuleCache, link_aliases};
 use super::rule::identity_headers::IdentityHeaders;
 use super::rule::matches::{capture_patterns, match_plans};
 use super::rule::plan_error::HttpPlanError;
@@ -104,11 +104,12 @@ impl HttpRule {
         let filters = RuleFilters::new(plan, cache);
         let build = |route: &RoutePlan, parts| {
             Route::new(route, plan.parent_of(route), parts, &filters, &identity_headers)
-                .map(Arc::new)
         };
         let routes = plan.routes.iter().zip(parts).map(|(route, parts)| build(route, parts));
-        let routes = routes.collect::<Result<Vec<_>, _>>()?;
-        let fallback = default_parts.map(|parts| build(&plan.default_route(), parts));
+        let mut routes = routes.collect::<Result<Vec<_>, _>>()?;
+        let mut fallback =
+            default_parts.map(|parts| build(&plan.default_route(), parts)).transpose()?;
+        link_aliases(&mut Vec::from_iter(routes.iter_mut().chain(&mut fallback)));
         let response_edits = RouteEdits::for_responses(&plan.response_headers, &plan.options)?;
         // This only validates: requests without a route have no captures for these edits to use.
         capture_patterns(&RouteMatch::default(), response_edits.max_group(), matching)?;
@@ -126,8 +127,8 @@ impl HttpRule {
             auth_urls: plan.all_options().filter_map(auth_url).collect(),
             identity_headers,
             matches_trusted_header,
-            routes,
-            fallback: fallback.transpose()?,
+            routes: routes.into_iter().map(Arc::new).collect(),
+            fallback: fallback.map(Arc::new),
             response_edits,
             filters,
             secret_names,

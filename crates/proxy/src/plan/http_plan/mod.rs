@@ -370,6 +370,12 @@ pub struct RoutePlan {
 }
 
 impl RoutePlan {
+    /// The value that `request_headers` sets for `Host`.
+    pub fn backend_host(&self) -> Option<&str> {
+        let mut headers = self.request_headers.set.iter();
+        headers.find(|(name, _)| name.eq_ignore_ascii_case("host")).map(|(_, value)| &**value)
+    }
+
     /// Whether the route matches every request for its hosts.
     pub fn is_catch_all(&self) -> bool {
         let RouteMatch { paths, methods, headers, conditions, .. } = &self.matches;

@@ -4,6 +4,7 @@
 //! all of them. Any other protection needs its own route, so the request is rejected.
 
 mod other_hosts;
+mod rewritten;
 mod url_hosts;
 
 use std::sync::Arc;
@@ -13,6 +14,7 @@ use tidegate_http::route::{Alternative, Reading, RoutedRequest};
 use tidegate_http::uri::path::{Interpretation, has_hidden_dot, interpretations, normalize};
 
 use super::context::HeadersContext;
+use crate::http::auth::method_override::{Override, overriding_method};
 use crate::http::error::{ProxyError, RequestReason};
 use crate::http::route::Route;
 
@@ -30,6 +32,8 @@ pub(in crate::http) enum Finding<'a> {
     ForwardAuth,
     /// The auth service's decision, because it receives a slash or a newline that the route decodes.
     UndecodedForAuth,
+    /// The auth service's decision, because the request overrides its method in several or invalid ways.
+    MethodForAuth,
     /// Any protection of the rule, because the readings cannot be listed.
     Unknown,
 }
@@ -93,7 +97,13 @@ pub(in crate::http) fn examine(cx: &HeadersContext<'_>, report: &mut dyn FnMut(F
     {
         report(Finding::UndecodedForAuth);
     }
-    examine_readings(cx, &paths, report);
+    if route.has_forward_auth() && overriding_method(cx.head, route) == Override::Unclear {
+        report(Finding::MethodForAuth);
+    }
+    let mut reported = examine_readings(cx, &paths, report);
+    if !route.aliases.mappings.is_empty() {
+        rewritten::examine(cx, &mut reported, report);
+    }
 }
 
 /// Whether an auth service that does not decode its path would evaluate another route's path, or
@@ -134,27 +144,17 @@ pub(super) fn is_unsafe_as_url(cx: &HeadersContext<'_>) -> bool {
 }
 
 /// Routes every interpretation that a backend might give the request, including the alternative
-/// `paths`. It reports each other route whose protections or limits the request would bypass.
+/// `paths`. It reports each other route whose protections or limits the request would bypass, and
+/// returns their indexes.
 fn examine_readings(
     cx: &HeadersContext<'_>,
     paths: &[Interpretation],
     report: &mut dyn FnMut(Finding<'_>),
-) {
-    let HeadersContext { http: rule, route, origin, .. } = *cx;
-    let request = RoutedRequest {
-        head: cx.routed_head,
-        origin,
-        normalized_path: cx.normal_path,
-        interpretations: paths,
-        edits: if origin.trusted { &route.trusted_edits } else { &route.request_edits.edits },
-        forwarded_headers: (!route.has_forward_auth()).then_some(&route.options.disclosure),
-    };
+) -> Vec<Option<usize>> {
+    let (rule, request) = (cx.http, routed_request(cx, paths));
     let (mut reported, mut other_hosts) = (Vec::new(), OtherHosts::default());
     let visited = rule.alternatives.visit(&rule.router, &request, &mut |reading| {
-        let index = match reading.alternative {
-            Alternative::Route(index) => Some(index),
-            Alternative::Unrouted | Alternative::IncidentallyUnrouted => None,
-        };
+        let index = reading.alternative.index();
         if !reported.contains(&index)
             && let Some(finding) = compare(cx, index, reading)
             && (reading.head.host == cx.head.host || other_hosts.can_reach(cx, index, reading))
@@ -165,6 +165,20 @@ fn examine_readings(
     });
     if visited.is_none() && has_anything_to_evade(cx) {
         report(Finding::Unknown);
+    }
+    reported
+}
+
+#[inline]
+fn routed_request<'a>(cx: &HeadersContext<'a>, paths: &'a [Interpretation]) -> RoutedRequest<'a> {
+    let route = cx.route;
+    RoutedRequest {
+        head: cx.routed_head,
+        origin: cx.origin,
+        normalized_path: cx.normal_path,
+        interpretations: paths,
+        edits: if cx.origin.trusted { &route.trusted_edits } else { &route.request_edits.edits },
+        forwarded_headers: (!route.has_forward_auth()).then_some(&route.options.disclosure),
     }
 }
 

@@ -32,25 +32,31 @@ impl OtherHosts {
         if is_same_site(cx, reading) {
             return true;
         }
-        let rule = cx.http;
-        let is_forwarding = |index: usize| rule.routes[index].is_forwarding();
-        // A route with a local response hides the backends that would otherwise get its requests.
-        let index = match index.is_none_or(is_forwarding) {
-            true => index,
-            false => {
-                rule.router.find_where(reading.head, reading.path, &cx.origin.client, is_forwarding)
-            }
-        };
+        let index = forwarding_index(cx, index, reading);
         if self.0.contains(&index) {
             return false;
         }
         // If no route forwards such requests, any backend may have the hidden resource.
-        let is_shared = rule.route_at(index).is_none_or(|other| shares_backend(cx.route, other));
+        let is_shared = cx.http.route_at(index).is_none_or(|other| shares_backend(cx.route, other));
         if !is_shared {
             self.0.push(index);
         }
         is_shared
     }
+}
+
+/// The route whose backends have the resource of `reading`, which selects the route at `index`. A route
+/// with a local response hides the backends that would otherwise get its requests.
+pub(super) fn forwarding_index(
+    cx: &HeadersContext<'_>,
+    index: Option<usize>,
+    reading: &Reading<'_>,
+) -> Option<usize> {
+    let is_forwarding = |index: usize| cx.http.routes[index].is_forwarding();
+    if index.is_none_or(is_forwarding) {
+        return index;
+    }
+    cx.http.router.find_where(reading.head, reading.path, &cx.origin.client, is_forwarding)
 }
 
 /// Whether the request's backend serves the host of `reading` too: the hosts differ only in their

@@ -1,0 +1,132 @@
+//! Requests whose backend receives another path or method than the one that was routed.
+
+use super::ambiguous_requests::Site;
+use super::raw_http::http_backend;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rewritten_path_cannot_reach_a_protected_path_of_the_same_backend() {
+    let site = Site::start(
+        "APP, routes: [{ match: { path_prefix: /admin }, PRIVATE, APP }, \
+         { match: { path: /metrics }, respond: 403 }, \
+         { match: { path: /login }, rate_limit: { limit: 1, window: 30d }, APP }, \
+         { match: { path_prefix: /app }, strip_prefix: /app, APP }, \
+         { match: { path_regex: '^/old/(.*)' }, rewrite: '/{1}', APP }, \
+         { match: { path_prefix: /wiki }, strip_prefix: /wiki, OTHER }, \
+         { match: { path_prefix: /site }, strip_prefix: /site, APP, \
+           request_headers: { set: { Host: site.test } } }, \
+         { match: { path_prefix: /open }, strip_prefix: /open, APP, \
+           http: { reject_ambiguous: false } }]",
+    )
+    .await;
+    let cases = [
+        ("GET /app/news", 200),
+        ("GET /app/admin/users", 400),
+        ("GET /app/ADMIN", 400),
+        ("GET /app/admin;x/users", 400),
+        ("GET /app/x/../admin", 400),
+        ("GET /app/metrics", 400),
+        ("GET /old/news", 200),
+        ("GET /old/admin", 400),
+        ("GET /wiki/admin", 200),
+        ("GET /wiki/metrics", 200),
+        ("GET /site/admin", 200),
+        ("GET /open/admin", 200),
+        ("GET /app/login", 200),
+        ("GET /login", 429),
+    ];
+    site.assert_statuses(2, &cases).await;
+    let notes = site.notes("/app/admin/users", &[]).await;
+    assert!(notes.contains("`GET /admin/users`") && notes.contains("reject_ambiguous"), "{notes}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn protected_route_with_a_stripped_prefix_protects_its_backend_path() {
+    let site = Site::start(
+        "APP, routes: [{ match: { path_prefix: /v1/admin }, strip_prefix: /v1, PRIVATE, APP }, \
+         { match: { path_prefix: /v2 }, strip_prefix: /v2, APP }, \
+         { match: { path_prefix: /office }, strip_prefix: /office, PRIVATE, APP }]",
+    )
+    .await;
+    let cases =
+        [("GET /admin/a", 400), ("GET /v2/admin", 400), ("GET /news", 200), ("GET /v2/news", 200)];
+    site.assert_statuses(2, &cases).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn route_publishes_the_protected_paths_that_it_names() {
+    let site = Site::start(
+        "routes: [{ name: rest, PRIVATE, APP }, \
+         { match: { path_prefix: /static/drafts }, access: { deny: [127.0.0.2] }, APP }, \
+         { match: { path: /health }, rewrite: /admin/health, access: { allow: [0.0.0.0/0, '::/0'] }, APP }, \
+         { match: { path: /welcome }, strip_prefix: /welcome, access: { allow: [0.0.0.0/0, '::/0'] }, APP }, \
+         { match: { path_prefix: /assets }, strip_prefix: /assets, rewrite_prefix: /static, \
+           access: { allow: [0.0.0.0/0, '::/0'] }, APP }, \
+         { match: { path_prefix: /partner }, strip_prefix: /partner, \
+           access: { allow: [127.0.0.2] }, APP }]",
+    )
+    .await;
+    let cases = [
+        ("GET /health", 200),
+        ("GET /welcome", 200),
+        ("GET /assets/a.css", 200),
+        ("GET /assets/drafts/a", 400),
+        ("GET /partner/orders", 200),
+    ];
+    site.assert_statuses(2, &cases).await;
+}
+
+#[test]
+fn open_route_to_the_root_of_a_protected_backend_is_an_error() {
+    let check = |settings: &str| {
+        let dir = tempfile::tempdir().unwrap();
+        let text = format!(
+            "rules: [{{ listen: '127.0.0.1:80', protocol: http, routes: [\
+             {{ name: rest, access: {{ allow: [10.0.0.0/8] }}, backends: ['127.0.0.1:81'] }}, \
+             {{ access: {{ allow: [0.0.0.0/0, '::/0'] }}, {settings} }}] }}]"
+        );
+        std::fs::write(dir.path().join("lb.yaml"), text).unwrap();
+        tidegate_config::load(&dir.path().join("lb.yaml"))
+            .map(drop)
+            .map_err(|error| error.to_string())
+    };
+    for rewrite in [
+        "match: { path_prefix: /pub }, strip_prefix: /pub",
+        "match: { path_regex: '^/pub/(.*)' }, rewrite: '/{1}'",
+    ] {
+        let route = format!("{rewrite}, backends: ['127.0.0.1:81']");
+        let error = check(&route).unwrap_err();
+        assert!(error.contains("every path of the backend"), "{error}");
+        assert_eq!(check(&route.replace(":81", ":82")), Ok(()));
+        assert_eq!(check(&format!("{route}, http: {{ reject_ambiguous: false }}")), Ok(()));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn auth_service_must_approve_an_overriding_method_too() {
+    let service = http_backend(|head| {
+        let status = if head.contains("X-Forwarded-Method: DELETE") { 403 } else { 200 };
+        format!("HTTP/1.1 {status} Decided\r\nContent-Length: 0\r\n\r\n")
+    })
+    .await;
+    let site = Site::start(&format!(
+        "APP, auth: {{ forward: 'http://{}/verify' }}, routes: [\
+         {{ match: {{ path: /removed }}, request_headers: {{ remove: [X-HTTP-Method] }}, APP }}, \
+         {{ match: {{ path: /open }}, http: {{ reject_ambiguous: false }}, APP }}]",
+        service.address
+    ))
+    .await;
+    let cases = [
+        ("POST /a", 200),
+        ("POST /a|X-HTTP-Method-Override: PUT", 200),
+        ("POST /a?_method=put|X-HTTP-Method: PUT", 200),
+        ("POST /a|X-HTTP-Method-Override: DELETE", 403),
+        ("POST /a|X_Method_Override: delete", 403),
+        ("POST /a?_method=DELETE", 403),
+        ("DELETE /a|X-HTTP-Method: GET", 403),
+        ("POST /a|X-HTTP-Method: PUT, DELETE", 400),
+        ("POST /a?_method=PUT%0D%0AX-User:%20root", 400),
+        ("POST /removed|X-HTTP-Method: DELETE", 200),
+        ("POST /open|X-HTTP-Method: DELETE", 200),
+    ];
+    site.assert_statuses(2, &cases).await;
+}
