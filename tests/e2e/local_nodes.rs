@@ -275,6 +275,7 @@ fails '`--admin-ca` is ignored' --admin-ca certs/ca.crt --admin 127.0.0.1:1
 #[ignore = "needs root: run with cargo test --test e2e -- --ignored"]
 fn only_root_and_the_user_of_the_node_get_its_generated_token() {
     let script = r#"
+export TIDEGATE_ALLOW_UPGRADE=1
 start_as 1001 127.0.0.1:9900
 as_user 1002 status
 for command in 'ban 192.0.2.1' 'config show' dashboard leave upgrade; do

@@ -69,7 +69,7 @@ async fn token_reaches_an_empty_node_and_its_revocation_ends_sessions() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn node_without_a_token_file_issues_no_tokens() {
+async fn node_without_a_token_file_issues_tokens_only_for_its_generated_token() {
     let mut site = Site::start(1, "").await;
     site.stop_node(0).await;
     let file = site.path("n0.yaml");
@@ -77,7 +77,12 @@ async fn node_without_a_token_file_issues_no_tokens() {
         .unwrap();
     site.start_node(0).await;
     let request = json!({ "name": "ci", "role": "admin" });
-    assert_eq!(site.call(0, ADMIN_TOKEN, "POST tokens", request).await.0, 403);
+    assert_eq!(site.call(0, ADMIN_TOKEN, "POST tokens", request).await.0, 401);
+    let token = site.cli("tokens create ci --role admin").unwrap();
+    let ban = async || site.call(0, &token, "POST bans", json!({ "client": "192.0.2.7" })).await.0;
+    assert_eq!(ban().await, 200);
+    site.cli("tokens revoke ci").unwrap();
+    assert_eq!(ban().await, 401);
 }
 
 #[tokio::test(flavor = "multi_thread")]
