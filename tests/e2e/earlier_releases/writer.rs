@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::thread;
 
-use super::{cli, previous_release};
+use super::previous_release;
 use crate::cluster::writers::{Writers, server};
 use crate::harness::{Requirement, acquire_permit, binary};
 use crate::namespace::isolated;
@@ -43,7 +43,8 @@ fn replace_binary(writers: &Writers, node: &UpgradableNode, program: &Path, writ
     thread::scope(|scope| {
         let upgrade = scope.spawn(|| {
             node.install(program);
-            cli(node, "upgrade");
+            // The commands of 0.7.0 cannot fetch a generated token.
+            node.cli("upgrade").unwrap();
         });
         while !upgrade.is_finished() {
             assert!(writers.all_use(writer), "while {} changes its version", node.name);

@@ -1,5 +1,6 @@
 //! `tidegate upgrade` with real processes.
 
+mod admin_token;
 mod calendar_months;
 mod cluster;
 mod cluster_key;

@@ -10,6 +10,8 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
+use tidegate_admin::generate_token;
+use tidegate_base::common::file::source_path::SourcePath;
 use tidegate_base::common::{Actor, NodeId, NodeName, time, version};
 use tidegate_cluster::overrides::{OverrideStore, OverrideValue, Overrides};
 use tidegate_cluster::state::{SavedState, State};
@@ -162,11 +164,14 @@ impl Collector {
 
     async fn add_secrets_and_overrides(&self, output: &Output) -> io::Result<()> {
         let plan = self.node.config.plan();
+        let admin = &plan.admin;
         for secret in Secret::ALL {
             let text = match secret {
                 Secret::Keys => self.keyring().map(|keyring| keyring.to_text()),
-                Secret::Token => plan.admin.token.clone().map(|token| token + "\n"),
-                Secret::ReadToken => plan.admin.read_token.clone().map(|token| token + "\n"),
+                Secret::Token => token_text(secret, &admin.token_file, &admin.token, output),
+                Secret::ReadToken => {
+                    token_text(secret, &admin.read_token_file, &admin.read_token, output)
+                }
             };
             let Some(text) = text else { continue };
             let name = format!("{SECRETS_DIR}/{}", secret.file_name());
@@ -304,6 +309,21 @@ impl Output {
     fn warn(&self, warning: String) {
         self.0.lock().manifest.warnings.push(warning);
     }
+}
+
+/// The content of a token file in the backup, or `None` if `file` is not set. An unusable file gets a
+/// new token, because a restore without one would drop the setting and let every local user read.
+fn token_text(
+    secret: Secret,
+    file: &SourcePath,
+    token: &Option<String>,
+    output: &Output,
+) -> Option<String> {
+    if file.0.is_some() && token.is_none() {
+        output.warn(format!("`{}` is unusable, so the backup has a new token", secret.field()));
+        return Some(generate_token() + "\n");
+    }
+    token.as_ref().map(|token| format!("{token}\n"))
 }
 
 /// Whether `store` has an override other than the choice of an active backend, which a standalone
