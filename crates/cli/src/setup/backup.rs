@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use clap::Args;
 use tidegate_admin::operations::CreateBackup;
-use tidegate_admin::{Client, ClientError, humanize};
+use tidegate_admin::{Client, humanize};
 use tidegate_base::common::file::open;
 use tidegate_base::common::text::masked_lines;
 use tidegate_base::common::whole_file::{Access, replace_with};

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use clap::Args;
 use serde::Serialize;
+use tidegate_admin::Client;
 use tidegate_admin::api::credentials::StoreReceipt;
 use tidegate_admin::operations::Operation;
-use tidegate_admin::{Client, ClientError};
 
 use crate::admin_api::{NodeArgs, admin_client, with_query};
 use crate::console::{CliError, block_on, failed, print_note};

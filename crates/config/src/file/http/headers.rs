@@ -24,16 +24,6 @@ section! {
 impl Headers {
     pub(in crate::file) const REQUEST_KEYS: &[Key] =
         &select(Headers::KEYS, ["set", "add", "remove"]);
-
-    /// Whether there are no header edits.
-    pub(in crate::file) fn is_empty(&self) -> bool {
-        self.set.is_empty()
-            && self.add.is_empty()
-            && self.remove.is_empty()
-            && self.by_status.is_empty()
-            && self.replace.is_empty()
-            && self.cookie_flags.is_empty()
-    }
 }
 
 section! {

@@ -125,10 +125,6 @@ impl Series {
         Series { name: name.to_owned(), labels: labels.collect() }
     }
 
-    fn label(&self, name: &str) -> Option<&str> {
-        self.labels.iter().find(|(other, _)| other == name).map(|(_, value)| value.as_str())
-    }
-
     /// The rule, route or backend that the series describes.
     fn subject(&self) -> Vec<(String, String)> {
         self.labels.iter().filter(|(name, _)| CONFIG_LABELS.contains(&&**name)).cloned().collect()

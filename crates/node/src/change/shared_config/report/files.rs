@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
 
 use tidegate_admin::api::shared_config::FileDifference;
-use tidegate_admin::humanize;
 use tidegate_base::auth::api_keys::MarkSet;
 use tidegate_base::common::RuleName;
 use tidegate_config::Plan;
