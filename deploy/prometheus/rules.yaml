@@ -360,7 +360,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} cannot load a changed certificate, credential or other watched file"
-          description: "The previous version of the file remains in use, and a certificate will eventually expire."
+          description: "A previous certificate remains in use until it expires. Requests that need an unusable password or key file get 503."
           runbook_url: docs/runbook.md#tidegatecertificatesrefused
       - alert: TidegateDuplicateNode
         expr: max by (job) (tidegate_gossip_duplicates) > 0

@@ -31,7 +31,7 @@ pub fn fuzz(bytes: &[u8]) {
         Ok(users) => {
             assert!(users.get("").is_none());
             assert_eq!(users.decoy_hash(usize::MAX).is_some(), users.count() > 0);
-            assert!(users.without_revoked(text).count() <= users.count());
+            assert!(users.without_revoked(text).is_none_or(|rest| rest.count() <= users.count()));
         }
         Err(errors) => {
             let lines = text.split(['\n', '\r']).count() as u64;

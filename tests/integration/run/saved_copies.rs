@@ -15,9 +15,13 @@ fn get(port: u16, authorization: &str) -> String {
     response
 }
 
-fn is_admitted(port: u16, user: &str) -> bool {
+fn log_in(port: u16, user: &str) -> String {
     let credentials = Base64::encode_string(format!("{user}:password").as_bytes());
-    get(port, &format!("Basic {credentials}")).starts_with("HTTP/1.1 200")
+    get(port, &format!("Basic {credentials}"))
+}
+
+fn is_admitted(port: u16, user: &str) -> bool {
+    log_in(port, user).starts_with("HTTP/1.1 200")
 }
 
 #[test]
@@ -65,8 +69,11 @@ rules:
 
     fs::remove_file(&users).unwrap();
     fs::remove_file(&token).unwrap();
-    let _node = start();
-    assert!(!is_admitted(web, "early") && !is_admitted(web, "late"));
+    let _node = start_with_last_good(&file);
+    assert!(becomes_true(TIMEOUT, || !log_in(web, "kept").is_empty()));
+    for user in ["kept", "early", "late"] {
+        assert!(log_in(web, user).starts_with("HTTP/1.1 503"), "{user}");
+    }
     assert!(get(admin, "Bearer first-token").starts_with("HTTP/1.1 401"));
     assert!(get(admin, "Bearer second-token").starts_with("HTTP/1.1 401"));
     let names_cause = || get(admin, "Bearer third-token").contains("cannot read a valid token");

@@ -72,10 +72,9 @@ impl Users {
     /// Applies the revocations in `text`, a new version of the file that has invalid lines.
     ///
     /// A user stays only if the user's line is valid and has the same hash, and no users are added.
-    /// Text that has no valid line and names no current user revokes nothing, because it is probably
+    /// Returns `None` if the text has no valid line and names no current user, because it is probably
     /// not an htpasswd file.
-    #[must_use]
-    pub fn without_revoked(&self, text: &str) -> Users {
+    pub fn without_revoked(&self, text: &str) -> Option<Users> {
         let mut unchanged: HashMap<String, bool> = HashMap::new();
         let mut is_htpasswd = false;
         for (_, entry) in entries(text) {
@@ -86,11 +85,12 @@ impl Users {
             let keep = unchanged.entry(name.to_owned()).or_insert(true);
             *keep &= parsed.is_ok_and(|(_, hash)| hash.as_ref() == current);
         }
-        let mut remaining = self.clone();
-        if is_htpasswd {
-            remaining.users.retain(|(name, _)| unchanged.get(&**name) == Some(&true));
+        if !is_htpasswd {
+            return None;
         }
-        remaining
+        let mut remaining = self.clone();
+        remaining.users.retain(|(name, _)| unchanged.get(&**name) == Some(&true));
+        Some(remaining)
     }
 
     /// Returns the entries of the htpasswd file `text` whose user and hash are still current.
@@ -278,9 +278,9 @@ mod tests {
             Users::parse(&["a", "b", "c", "d", "e"].map(|n| format!("{n}:{SHA}\n")).concat());
         let (users, changed) = (users.unwrap(), SHA.replace("5en6", "6en6"));
         let remaining =
-            users.without_revoked(&format!("a:{SHA}\nb:typo\nc:{changed}\nd:!\nf:{SHA}"));
+            users.without_revoked(&format!("a:{SHA}\nb:typo\nc:{changed}\nd:!\nf:{SHA}")).unwrap();
         assert_eq!(remaining.users.iter().map(|(name, _)| &**name).collect::<Vec<_>>(), ["a"]);
-        assert_eq!(users.without_revoked("<html>\nerror: 404"), users);
+        assert_eq!(users.without_revoked("<html>\nerror: 404"), None);
     }
 
     #[test]
@@ -289,7 +289,7 @@ mod tests {
         for text in
             ["alice:DISABLED", "alice:x", "alice:", "alice", "alice:*LK*", "alice:$y$j9T$a$b"]
         {
-            assert_eq!(users.without_revoked(text).count(), 0, "{text}");
+            assert_eq!(users.without_revoked(text).unwrap().count(), 0, "{text}");
         }
     }
 }

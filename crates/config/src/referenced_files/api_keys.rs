@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use tidegate_base::auth::api_keys::{ApiKeys, InvalidFile, InvalidLine, is_misleading_claim};
 use tidegate_base::common::file::open;
+use tidegate_proxy::plan::auth_plan::FileExpiry;
 use tidegate_proxy::plan::jwt_plan::ApiKeyFile;
 
 use crate::error::{Problem, quote};
@@ -16,6 +17,8 @@ pub(crate) struct RejectedKeys {
     pub(crate) problems: Vec<Problem>,
     /// The current keys that remain, if the file revokes any.
     pub(super) remaining: Option<Arc<ApiKeyFile>>,
+    /// Whether the file's valid rows match the keys that remain.
+    pub(super) is_confirmed: bool,
 }
 
 /// Reads the file at `path`. Returns `current` if the content is unchanged, because a second copy
@@ -31,7 +34,7 @@ pub(super) fn read(
             _ => Problem::read_hint(&error),
         };
         let problem = Problem::new(format!("{} cannot be read: {error}", path.display()), hint);
-        RejectedKeys { problems: vec![problem], remaining: None }
+        RejectedKeys { problems: vec![problem], remaining: None, is_confirmed: false }
     })?;
     let (mut problems, invalid) = match result {
         Ok(file) => {
@@ -52,8 +55,10 @@ pub(super) fn read(
     {
         first.hint.push_str("; keys on invalid or removed lines are rejected");
     }
+    let is_confirmed = current.is_some_and(|current| current.keys.is_confirmed_by(&invalid));
     let remaining = current.and_then(|current| current.keys.without_revoked(invalid));
-    Err(RejectedKeys { problems, remaining: remaining.map(|keys| with_path(keys, path)) })
+    let remaining = remaining.map(|keys| with_path(keys, path));
+    Err(RejectedKeys { problems, remaining, is_confirmed })
 }
 
 /// Describes each column whose name suggests that it disables keys.
@@ -79,6 +84,7 @@ fn read_unless_unchanged(
     let len = source.get_ref().metadata()?.len();
     if let Some(current) = current
         && current.path == path
+        && current.expiry == FileExpiry::NEVER
         && current.keys.is_read_from(&mut source, len)?
     {
         return Ok(Ok(Arc::clone(current)));
@@ -88,7 +94,7 @@ fn read_unless_unchanged(
 }
 
 fn with_path(keys: ApiKeys, path: &Path) -> Arc<ApiKeyFile> {
-    Arc::new(ApiKeyFile { path: path.to_owned(), keys })
+    Arc::new(ApiKeyFile { path: path.to_owned(), keys: Arc::new(keys), expiry: FileExpiry::NEVER })
 }
 
 fn describe(path: &Path, InvalidLine { line, cause }: InvalidLine) -> Problem {

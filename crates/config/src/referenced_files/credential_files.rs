@@ -8,7 +8,7 @@ use tidegate_base::auth::Users;
 use tidegate_base::auth::api_keys::{ApiKeys, ListedCredential};
 use tidegate_base::common::RuleName;
 use tidegate_base::common::text::decode;
-use tidegate_proxy::plan::auth_plan::UserFile;
+use tidegate_proxy::plan::auth_plan::{FileExpiry, UserFile};
 use tidegate_proxy::plan::jwt_plan::ApiKeyFile;
 
 use super::material::{Material, read_rule_material};
@@ -35,7 +35,7 @@ impl CredentialFile {
     /// The API keys, or `None` for an htpasswd file.
     pub fn keys(&self) -> Option<&ApiKeys> {
         match self {
-            Self::Keys(file) => Some(&file.keys),
+            Self::Keys(file) => Some(&*file.keys),
             Self::Users(_) => None,
         }
     }
@@ -50,15 +50,15 @@ impl CredentialFile {
 
     /// Parses `bytes` as another version of this file. Returns `None` if they are invalid.
     pub fn parse_version(&self, bytes: &[u8]) -> Option<CredentialFile> {
-        let path = PathBuf::from(self.path());
+        let (path, expiry) = (PathBuf::from(self.path()), FileExpiry::NEVER);
         Some(match self {
             Self::Keys(_) => {
                 let keys = ApiKeys::read(bytes, bytes.len() as u64).ok()?.ok()?;
-                Self::Keys(Arc::new(ApiKeyFile { path, keys }))
+                Self::Keys(Arc::new(ApiKeyFile { path, keys: Arc::new(keys), expiry }))
             }
             Self::Users(_) => {
                 let users = Users::parse(&decode(bytes).ok()?).ok()?;
-                Self::Users(Arc::new(UserFile { path, users }))
+                Self::Users(Arc::new(UserFile { path, users, expiry }))
             }
         })
     }

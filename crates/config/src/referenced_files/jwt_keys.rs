@@ -6,6 +6,7 @@ use base64ct::{Base64Unpadded, Base64UrlUnpadded, Encoding as _};
 use tidegate_base::auth::jwks::{KeySet, MAX_BYTES};
 use tidegate_base::common::{file, text};
 use tidegate_proxy::jwt_keys::{KeyFile, KeyFileFormat};
+use tidegate_proxy::plan::auth_plan::FileExpiry;
 use x509_cert::der::asn1::AnyRef;
 use x509_cert::der::{Decode as _, Tag, Tagged as _};
 
@@ -27,7 +28,7 @@ pub(super) fn read(path: &Path, format: KeyFileFormat) -> Result<KeyFile, Proble
     let keys = keys.map_err(|Problem { message, hint }| {
         Problem::new(format!("{}: {message}", path.display()), hint)
     })?;
-    Ok(KeyFile { path: path.to_owned(), format, keys })
+    Ok(KeyFile { path: path.to_owned(), format, keys, expiry: FileExpiry::NEVER })
 }
 
 fn parse_key_set(bytes: &[u8]) -> Result<KeySet, Problem> {

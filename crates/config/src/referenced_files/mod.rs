@@ -7,6 +7,7 @@ pub(crate) mod api_keys;
 pub mod credential_files;
 pub mod descriptions;
 pub mod discovery_token;
+mod expiry;
 mod jwt_keys;
 mod lockouts;
 mod material;
@@ -33,7 +34,7 @@ use tidegate_net::tls::{
 };
 use tidegate_proxy::RuleSpec;
 use tidegate_proxy::jwt_keys::{KeyFile, KeyFileFormat};
-use tidegate_proxy::plan::auth_plan::UserFile;
+use tidegate_proxy::plan::auth_plan::{FileExpiry, UserFile};
 use tidegate_proxy::plan::jwt_plan::ApiKeyFile;
 
 use crate::error::Problem;
@@ -41,6 +42,7 @@ use crate::plan::Plan;
 use crate::plan::webhook::SigningSecret;
 use crate::watch::fingerprints::FileFingerprints;
 use api_keys::RejectedKeys;
+use expiry::{reload_api_keys, reload_jwt_keys, reload_users};
 use material::{Material, read_material, read_rule_material};
 use saved_copies::Originals;
 
@@ -208,11 +210,13 @@ impl Plan {
     }
 }
 
-/// Reads the files of `material` again. If they are invalid, only revocations take effect.
+/// Reads the files of `material` again. If they are invalid, only revocations take effect, and
+/// the credentials of an unusable file end at `expiry`.
 fn reload(
     material: Material<'_>,
     originals: &Originals<'_>,
     cache: &mut FileCache,
+    expiry: FileExpiry,
 ) -> Result<(), MaterialError> {
     match material {
         Material::Certificate(current) => {
@@ -226,9 +230,8 @@ fn reload(
         }
         Material::Crl(current) => *current = cache.crl(originals.path(&current.file))?,
         Material::JwtKeys(current) => {
-            *current = cache
-                .jwt_keys(originals.path(&current.path), current.format)
-                .map_err(file_error)?;
+            let file = originals.path(&current.path);
+            reload_jwt_keys(current, &file, cache, expiry)?;
         }
         Material::Overrides(current) => reload_overrides_file(current, originals)?,
         Material::Networks(current) => {
@@ -247,38 +250,13 @@ fn reload(
                 *current = cache.signing_secret(originals.path(file)).map_err(file_error)?;
             }
         }
-        Material::ApiKeys(current) => reload_api_keys(current, originals, cache)?,
+        Material::ApiKeys(current) => {
+            let file = originals.path(&current.path);
+            reload_api_keys(current, &file, cache, expiry)?;
+        }
         Material::Users(current) => {
             let file = originals.path(&current.path);
-            match cache.users(file.clone()) {
-                Ok(users) => *current = users,
-                Err(mut problems) => {
-                    if let Some(remaining) = user_file::without_revoked(&current.users, &file) {
-                        *current = Arc::new(remaining);
-                    }
-                    return Err(file_error(problems.swap_remove(0)));
-                }
-            }
-        }
-    }
-    Ok(())
-}
-
-/// Reads the API key file again. If it is invalid, this returns its first error, and `current`
-/// keeps its previous keys except for any that the file revokes.
-fn reload_api_keys(
-    current: &mut Arc<ApiKeyFile>,
-    originals: &Originals<'_>,
-    cache: &mut FileCache,
-) -> Result<(), MaterialError> {
-    let file = originals.path(&current.path);
-    match cache.api_keys(file, Some(&*current)) {
-        Ok(keys) => *current = keys,
-        Err(RejectedKeys { mut problems, remaining }) => {
-            if let Some(remaining) = remaining {
-                *current = remaining;
-            }
-            return Err(file_error(problems.swap_remove(0)));
+            reload_users(current, &file, cache, expiry)?;
         }
     }
     Ok(())

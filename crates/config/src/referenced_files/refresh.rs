@@ -1,9 +1,13 @@
 //! Reads the files of a running plan again.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use tidegate_base::common::time;
 use tidegate_net::tls::MaterialError;
+use tidegate_proxy::plan::auth_plan::FileExpiry;
 
+use super::expiry::GRACE;
 use super::material::{Material, update_material};
 use super::saved_copies::Originals;
 use super::{FileCache, file_error, network_uses, reload};
@@ -44,21 +48,23 @@ pub struct Refresh {
 
 impl Plan {
     /// Reads the referenced files again. An unusable file keeps its previous content and does not
-    /// hold back the others, which may contain revocations.
+    /// hold back the others, which may contain revocations. Its credentials expire after a grace period.
     pub fn refresh_files(&self) -> Refresh {
-        self.refresh(&[
-            FileKind::Credentials,
-            FileKind::Overrides,
-            FileKind::Networks,
-            FileKind::GeoIp,
-        ])
+        let kinds =
+            [FileKind::Credentials, FileKind::Overrides, FileKind::Networks, FileKind::GeoIp];
+        self.refresh(&kinds, GRACE)
     }
 
-    fn refresh(&self, kinds: &[FileKind]) -> Refresh {
+    fn refresh(&self, kinds: &[FileKind], grace: Duration) -> Refresh {
+        // Only an apply changes the files of shared rules, so a damaged copy revokes nothing.
+        let expiry = match self.written.has_shared_rules() {
+            true => FileExpiry::NEVER,
+            false => FileExpiry(Some(time::now() + grace)),
+        };
         let mut refresh = Refresh { plan: self.clone(), changed: Vec::new(), errors: Vec::new() };
         for &kind in kinds {
             let mut plan = refresh.plan.clone();
-            let errors = reload_kind(&mut plan, kind, &Originals::of(self));
+            let errors = reload_kind(&mut plan, kind, &Originals::of(self), expiry);
             refresh.errors.extend(errors.into_iter().map(|error| FileError { kind, error }));
             if plan != refresh.plan {
                 refresh.changed.push(kind);
@@ -73,22 +79,28 @@ impl Plan {
         self.geoip_files.iter().any(|file| file.problem.is_some())
     }
 
-    /// Like [`Plan::refresh_files`], but returns only the plan and the errors. It skips the GeoIP
-    /// databases, which are slow to index and are shared with the running plan.
+    /// Like [`Plan::refresh_files`], for a plan that is not running. The credentials of an unusable
+    /// file expire immediately, because they may be long outdated. It skips the GeoIP databases, which
+    /// are slow to index and are shared with the running plan.
     pub fn reload_material(&self) -> (Plan, Vec<MaterialError>) {
-        let Refresh { plan, errors, .. } =
-            self.refresh(&[FileKind::Credentials, FileKind::Overrides, FileKind::Networks]);
+        let kinds = [FileKind::Credentials, FileKind::Overrides, FileKind::Networks];
+        let Refresh { plan, errors, .. } = self.refresh(&kinds, Duration::ZERO);
         (plan, errors.into_iter().map(|file| file.error).collect())
     }
 }
 
 /// Updates `plan` from the files of one group, and returns their errors.
-fn reload_kind(plan: &mut Plan, kind: FileKind, originals: &Originals<'_>) -> Vec<MaterialError> {
+fn reload_kind(
+    plan: &mut Plan,
+    kind: FileKind,
+    originals: &Originals<'_>,
+    expiry: FileExpiry,
+) -> Vec<MaterialError> {
     let mut cache = FileCache::default();
     let mut errors = Vec::new();
     let visit = |material: Material<'_>| {
         if kind_of(&material) == kind
-            && let Err(error) = reload(material, originals, &mut cache)
+            && let Err(error) = reload(material, originals, &mut cache, expiry)
             && !errors.contains(&error)
         {
             errors.push(error);

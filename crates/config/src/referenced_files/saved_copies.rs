@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use tidegate_base::common::text::decode;
 use tidegate_cluster::transport::keyring::file as keys_file;
+use tidegate_proxy::plan::auth_plan::FileExpiry;
 
 use super::material::{Material, read_material};
 use super::{FileCache, reload};
@@ -31,7 +32,7 @@ impl<'a> Originals<'a> {
 
 impl Plan {
     /// Makes a plan that was loaded from `copies` use each original that is valid, now and whenever
-    /// its files are reloaded.
+    /// its files are reloaded. The credentials in a copy are expired.
     pub fn prefer_originals(mut self, copies: FileCopies) -> Plan {
         self.written.copies = Arc::new(copies);
         if let Some(copy) = &self.admin.token_file.0 {
@@ -67,7 +68,8 @@ impl Plan {
             if let Material::ApiKeys(current) = &material {
                 key_files.push(Arc::clone(current));
             }
-            match read_if_valid(&files, || reload(material, &originals, &mut cache).is_ok()) {
+            let is_valid = || reload(material, &originals, &mut cache, FileExpiry::NEVER).is_ok();
+            match read_if_valid(&files, is_valid) {
                 Some(valid) => contents.extend(valid),
                 None => invalid.extend(files),
             }

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use tidegate_base::auth::Users;
 use tidegate_base::common::file::{open, read_text};
-use tidegate_proxy::plan::auth_plan::UserFile;
+use tidegate_proxy::plan::auth_plan::{FileExpiry, UserFile};
 
 use crate::error::Problem;
 
@@ -40,11 +40,13 @@ pub(crate) fn read(path: &Path) -> Result<UserFile, Vec<Problem>> {
         }
         problems
     })?;
-    Ok(UserFile { path: path.to_owned(), users })
+    Ok(UserFile { path: path.to_owned(), users, expiry: FileExpiry::NEVER })
 }
 
 /// Applies revocations from a file that has become invalid, and returns the remaining users.
+/// Returns `None` if the file is unreadable, or is not an htpasswd file.
 pub(super) fn without_revoked(current: &Users, path: &Path) -> Option<UserFile> {
     let text = open(path).and_then(|file| read_text(file, MAX_BYTES)).ok()?;
-    Some(UserFile { path: path.to_owned(), users: current.without_revoked(&text) })
+    let users = current.without_revoked(&text)?;
+    Some(UserFile { path: path.to_owned(), users, expiry: FileExpiry::NEVER })
 }

@@ -3,9 +3,9 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use tidegate_base::common::spawn_supervised;
+use tidegate_base::common::{spawn_supervised, time};
 use tidegate_config::FileWatcher;
 use tidegate_net::release_free_memory;
 
@@ -20,6 +20,9 @@ use crate::lifecycle::upgrade::Takeover;
 use crate::state::Ticks;
 
 const LOG_TARGET: &str = "tidegate::node::run";
+
+/// How often the node reads its files again while a credential file is unusable.
+const REREAD_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The configuration file and the last good directory.
 pub(crate) struct ConfigFiles<'a> {
@@ -87,6 +90,7 @@ impl Node {
                 () = self.leave_requested() => RunEvent::Stop("`tidegate leave`"),
                 request = requests.upgrade_requested() => RunEvent::Upgrade(request),
                 () = wait_until(retry.next_attempt()) => RunEvent::RetrySave,
+                () = wait_until(self.next_reread()) => RunEvent::FilesChanged,
             };
             match event {
                 RunEvent::Reload(_) if config.watcher.is_none() => tokio::select! {
@@ -153,6 +157,13 @@ impl Node {
     fn watch_files(&self, watcher: &mut FileWatcher) {
         self.plan().watch_files(self.keys_file(), watcher);
         watcher.watch_since(self.changes.reloader.rejected_files());
+    }
+
+    /// When to read the files again although none has changed. A read can fail for a temporary reason,
+    /// such as a lack of file descriptors, which must not lock clients out permanently.
+    fn next_reread(&self) -> Option<Instant> {
+        let is_due = self.changes.files.error().is_some() && self.plan().has_expiring_credentials();
+        is_due.then(|| time::now() + REREAD_INTERVAL)
     }
 
     /// Decides how to react to the `changed` files. A change may make a rejected configuration valid.

@@ -88,9 +88,11 @@ impl KeyRegistry {
 }
 
 impl KeySource {
-    /// Calls `read` with the current keys, without locking. Returns `None` if no keys are loaded.
+    /// Calls `read` with the current keys, without locking. Returns `None` if no keys are loaded,
+    /// or if they have expired.
     pub fn with_keys<T>(&self, read: impl FnOnce(&KeySet) -> T) -> Option<T> {
         match &self.0 {
+            Backing::File(file) if file.expiry.has_passed() => None,
             Backing::File(file) => Some(read(&file.keys)),
             Backing::Remote(source) => source.keys.with_keys(read),
         }

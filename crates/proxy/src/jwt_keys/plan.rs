@@ -7,6 +7,8 @@ use std::time::Duration;
 use tidegate_base::auth::jwks::KeySet;
 use tidegate_net::tls::OriginatePlan;
 
+use crate::plan::auth_plan::FileExpiry;
+
 /// Where the keys of an issuer come from.
 #[derive(Clone, Debug, PartialEq)]
 pub enum KeySourcePlan {
@@ -25,6 +27,8 @@ pub struct KeyFile {
     pub format: KeyFileFormat,
     /// The keys in the file.
     pub keys: KeySet,
+    /// When the keys stop working.
+    pub expiry: FileExpiry,
 }
 
 /// The content of a key file.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use tidegate_base::auth::api_keys::ApiKeys;
 use tidegate_base::auth::jwt::{ClaimPath, ClaimRequirement, TokenPolicy};
 
+use super::auth_plan::FileExpiry;
 use crate::jwt_keys::KeySourcePlan;
 
 /// The tokens that a route accepts: JWTs, API keys or both.
@@ -61,12 +62,14 @@ pub enum ApiKeySource {
 }
 
 /// A loaded file of API keys.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ApiKeyFile {
     /// The path of the file.
     pub path: PathBuf,
     /// The keys in the file.
-    pub keys: ApiKeys,
+    pub keys: Arc<ApiKeys>,
+    /// When the keys stop working.
+    pub expiry: FileExpiry,
 }
 
 /// A part of a request that carries a token.

@@ -1,6 +1,7 @@
 //! Collects the keys and the errors in the rows of a keys file.
 
 use std::iter;
+use std::sync::Arc;
 
 use super::blocks::{MAX_BYTES, Version};
 use super::columns::{Columns, cell};
@@ -21,6 +22,10 @@ pub struct InvalidFile {
     pub errors: Vec<InvalidLine>,
     /// The keys that it lists, or `None` if it has neither a header nor a hash.
     pub(super) listed: Option<Vec<Entry>>,
+    /// The users and claims of the listed keys, as in [`ValidFile`].
+    pub(super) values: Arc<str>,
+    /// `None` if the header is invalid.
+    pub(super) claim_names: Option<String>,
     pub(super) marks: MarkSet,
     pub(super) version: Version,
 }
@@ -109,7 +114,8 @@ impl Parser {
             Some(Err(error)) => {
                 errors.push(error);
                 let listed = (!entries.is_empty()).then_some(entries);
-                return Err(InvalidFile { errors, listed, marks, version });
+                let (values, claim_names) = (Arc::from(""), None);
+                return Err(InvalidFile { errors, listed, values, claim_names, marks, version });
             }
             None => String::new(),
         };
@@ -125,7 +131,8 @@ impl Parser {
             return Ok(ValidFile { entries, values, claim_names, header_line, marks, version });
         }
         errors.sort_by_key(|error| error.line);
-        Err(InvalidFile { errors, listed: Some(entries), marks, version })
+        let (values, claim_names) = (Arc::from(values), Some(claim_names));
+        Err(InvalidFile { errors, listed: Some(entries), values, claim_names, marks, version })
     }
 
     /// Adds every hash in a row whose columns are unknown, so that these keys are not revoked.

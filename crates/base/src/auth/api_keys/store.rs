@@ -145,10 +145,27 @@ impl ApiKeys {
         })
     }
 
+    /// Whether the `invalid` new version of the file has the same user and claims for each key that
+    /// [`Self::without_revoked`] keeps. If so, those keys grant nothing that the file has withdrawn.
+    pub fn is_confirmed_by(&self, invalid: &InvalidFile) -> bool {
+        let is_unchanged = |entry: &Entry| {
+            let values = &invalid.values[entry.values_start as usize..];
+            self.index.get(entry.hash).is_none_or(|own| values.starts_with(self.values_of(own)))
+        };
+        invalid.claim_names.as_ref() == Some(&self.claim_names)
+            && invalid.listed.iter().flatten().all(is_unchanged)
+    }
+
     /// Treats this version of a file as invalid, so that it can only revoke keys.
     pub fn to_invalid(&self) -> InvalidFile {
-        let listed = Some(self.index.entries().to_vec());
-        InvalidFile { errors: Vec::new(), listed, marks: self.marks.clone(), version: self.version }
+        InvalidFile {
+            errors: Vec::new(),
+            listed: Some(self.index.entries().to_vec()),
+            values: Arc::clone(&self.values),
+            claim_names: Some(self.claim_names.clone()),
+            marks: self.marks.clone(),
+            version: self.version,
+        }
     }
 
     /// The line number of the header row.

@@ -86,6 +86,21 @@ fn errors_name_the_line_and_the_cause() {
 }
 
 #[test]
+fn invalid_file_confirms_only_unchanged_claims() {
+    let keys = parse("user,sha256,role\nx,<a>,admin\ny,<b>,reader");
+    for (template, expected) in [
+        ("sha256,user,role\n<c>,z,admin\n<a>,x,admin\n?", true),
+        ("user,sha256,role\nx,<a>,admin2\ny,<b>,reader\n?", false),
+        ("user,sha256,role\nx,<a>,admin\nx,<a>,reader", false),
+        ("user,sha256,team\nx,<a>,admin\n?", false),
+        ("usr,sha256,role\nx,<a>,admin", false),
+        ("connection refused", false),
+    ] {
+        assert_eq!(keys.is_confirmed_by(&invalid(template)), expected, "{template}");
+    }
+}
+
+#[test]
 fn invalid_file_revokes_keys_but_adds_none() {
     let keys = parse("user,sha256\nx,<a>\ny,<b>");
     for template in [

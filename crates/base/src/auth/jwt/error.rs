@@ -48,5 +48,5 @@ token_errors! {
     KeysUnavailable = "jwks_unavailable": "The keys of the issuer are unavailable",
     UnknownApiKey = "api_key_unknown": "The API key is unknown or has been revoked",
     ExpiredApiKey = "api_key_expired": "The API key has expired",
-    ApiKeysUnavailable = "api_keys_unavailable": "This node has not received the API keys yet",
+    ApiKeysUnavailable = "api_keys_unavailable": "The API keys are unavailable on this node",
 }

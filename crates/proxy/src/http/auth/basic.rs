@@ -74,6 +74,11 @@ impl BasicAuth {
         &self.file.path
     }
 
+    /// Whether the password file has been unusable for so long that no user may log in.
+    pub(in crate::http) fn is_expired(&self) -> bool {
+        self.file.expiry.has_passed()
+    }
+
     /// Whether `credentials` were recently verified as valid.
     pub(in crate::http) fn is_cached(&self, credentials: &Credentials) -> bool {
         let Some(hash) = self.file.users.get(credentials.user()) else { return false };
@@ -183,6 +188,7 @@ mod tests {
     use tidegate_base::auth::Users;
 
     use super::*;
+    use crate::plan::auth_plan::FileExpiry;
 
     /// The password is `secret`. Cost 8 takes about 15 ms, and ten times that in a debug build.
     const ALICE: &str = "alice:$2y$08$xTz.NN4N3iDxB7IrpYkweeAc/34XHZSK48nfC6rLXYKAaSQ5XtS1.";
@@ -195,7 +201,8 @@ mod tests {
     }
 
     fn user_file(text: &str) -> Arc<UserFile> {
-        Arc::new(UserFile { path: "users".into(), users: Users::parse(text).unwrap() })
+        let users = Users::parse(text).unwrap();
+        Arc::new(UserFile { path: "users".into(), users, expiry: FileExpiry::NEVER })
     }
 
     fn basic_auth(text: &str) -> Arc<BasicAuth> {

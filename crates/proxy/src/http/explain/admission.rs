@@ -135,6 +135,10 @@ fn authenticate(
             out.note("the auth service is down or drained, so a real request is likely to get 503");
         }
         ("auth service; assumed to allow the request, because it is not queried".to_owned(), Ok(()))
+    } else if matches!(&auth.plan().by, AuthMethod::Basic { file, .. } if file.expiry.has_passed())
+    {
+        let error = ProxyError::upstream(503, RequestReason::AuthUnavailable);
+        ("basic; the password file is missing, unreadable or invalid".to_owned(), Err(error))
     } else if state.credentials.is_some() {
         ("basic; the password is assumed to be correct".to_owned(), Ok(()))
     } else {

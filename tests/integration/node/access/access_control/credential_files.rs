@@ -120,6 +120,40 @@ async fn every_node_reports_an_emptied_or_unreadable_file_until_it_is_fixed() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn expired_files_give_503_until_they_are_valid_again() {
+    let (host, dir) = (unique_host(), tempfile::tempdir().unwrap());
+    let files = [
+        ("users", format!("alice:{SECRET_HASH}\n")),
+        ("keys.csv", format!("user,sha256\nacme,{}\n", KeyHash::of(b"key"))),
+    ];
+    let write_files =
+        || files.iter().for_each(|(name, text)| fs::write(dir.path().join(name), text).unwrap());
+    let text = format!(
+        "workers: 1\nadmin: {{ listen: '{host}:9900' }}
+rules:
+  - listen: '{host}:8001'
+    protocol: http
+    routes:
+      - {{ match: {{ path: /api }}, auth: {{ api_keys: {{ file: keys.csv }} }}, respond: 200 }}
+      - {{ match: {{ path: /public }}, auth: {{ enabled: false }}, respond: 200 }}
+      - {{ auth: {{ basic: users }}, respond: 200 }}"
+    );
+    write_files();
+    let plan = config::parse(&text, "lb.yaml", dir.path()).unwrap().plan;
+    files.iter().for_each(|(name, _)| fs::remove_file(dir.path().join(name)).unwrap());
+    // A plan that is not running gets no grace period.
+    let node = Node::start(plan.reload_material().0).await.unwrap();
+    let mut client = Client::plain(Version::Http1, (host, 8001).into()).await;
+    for expected in [503, 200] {
+        node.refresh_files().await;
+        assert_eq!(client.log_in("alice:secret").await, Some(expected));
+        assert_eq!(client.get("/api", &[("authorization", "Bearer key")]).await, Some(expected));
+        assert_eq!(client.get("/public", &[]).await, Some(200));
+        write_files();
+    }
+}
+
 /// Whether a problem in the node's status names `file`.
 pub(super) async fn has_problem_with(node: &TestNode, file: &Path) -> bool {
     let status: Status = node.get_json("/api/v1/status").await;

@@ -6,7 +6,7 @@ use tidegate_base::auth::Users;
 use tidegate_http::headers::cookie::SameSite;
 use tidegate_net::tls::Trust;
 use tidegate_proxy::RouteParts;
-use tidegate_proxy::plan::auth_plan::{AuthMethod, AuthPlan, ForwardPlan, UserFile};
+use tidegate_proxy::plan::auth_plan::{AuthMethod, AuthPlan, FileExpiry, ForwardPlan, UserFile};
 use tidegate_proxy::plan::http_plan::{
     CookiePlan, HeaderEdits, HttpOptions, PathMatch, RouteAction, RouteMatch, RoutePlan, StickyPlan,
 };
@@ -25,7 +25,8 @@ const INVALID_AUTH: &str = "Authorization: Basic YWxpY2U6c2VjcmV0cw==\r\n";
 
 /// Basic authentication that admits only `alice` with the password `secret`.
 pub(super) fn basic_auth() -> AuthPlan {
-    let file = UserFile { path: "users".into(), users: Users::parse(ALICE).unwrap() };
+    let users = Users::parse(ALICE).unwrap();
+    let file = UserFile { path: "users".into(), users, expiry: FileExpiry::NEVER };
     let method = AuthMethod::Basic { realm: "the \"staff\"".into(), file: Arc::new(file) };
     AuthPlan {
         by: method,

@@ -143,7 +143,10 @@ impl JwtAuth {
         if !self.is_in_key_header(plan, fields) {
             return Ok(None);
         }
+        let is_expired =
+            matches!(&plan.source, ApiKeySource::File(file) if file.expiry.has_passed());
         let claims = match &plan.source {
+            ApiKeySource::File(_) if is_expired => None,
             ApiKeySource::File(file) => file.keys.verify_unless_revoked(text, &self.revocations),
             ApiKeySource::Store(_) => {
                 self.stored_keys.as_ref().and_then(|keys| keys.verify(text, &self.revocations))
@@ -154,6 +157,7 @@ impl JwtAuth {
             let may_be_jwt = !self.plan.issuers.is_empty() && text.contains(&b'.');
             return match &self.stored_keys {
                 _ if may_be_jwt => Ok(None),
+                _ if is_expired => Err(TokenError::ApiKeysUnavailable),
                 Some(keys) if keys.is_incomplete() => Err(TokenError::ApiKeysUnavailable),
                 _ => Err(TokenError::UnknownApiKey),
             };

@@ -142,8 +142,11 @@ impl AuthFilter {
 }
 
 /// Verifies the request's Basic credentials, from the cache if possible. Fails with 401 if they are
-/// missing or wrong, and with 503 if the password threads are overloaded.
+/// missing or wrong, and with 503 if the file has expired or the password threads are overloaded.
 async fn verify_password(basic: &Arc<BasicAuth>, cx: &mut RequestContext<'_>) -> Result<(), Reply> {
+    if basic.is_expired() {
+        return Err(unavailable_reply());
+    }
     let credentials = cx.request.auth.as_ref().and_then(|auth| auth.credentials.as_ref());
     let credentials = credentials.ok_or(ProxyError::client(401, RequestReason::AuthRequired))?;
     cx.record.set_user(credentials.user());
