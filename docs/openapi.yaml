@@ -596,7 +596,7 @@ paths:
     post:
       operationId: rollBackConfig
       tags: [Shared configuration]
-      summary: Apply the bundle of an earlier revision
+      summary: Restore an earlier revision with the current credentials
       description: Requires the admin token. From another host, it also requires TLS.
       parameters:
         - {name: dry_run, in: query, description: Only validate., schema: {type: boolean}}
@@ -604,7 +604,8 @@ paths:
         - {name: allow_missing, in: query, description: Proceed without unreachable nodes if a majority takes part., schema: {type: boolean}}
         - {name: force, in: query, description: Proceed without nodes that cannot take part., schema: {type: boolean}}
         - {name: revision, in: query, description: The revision to restore. Defaults to the previous one., schema: {type: integer}}
-        - {name: keep_files, in: query, description: Keep the current contents of the referenced files., schema: {type: boolean}}
+        - {name: keep_files, in: query, description: 'Keep the current contents of all referenced files, not only of credential files.', schema: {type: boolean}}
+        - {name: restore_files, in: query, description: 'Also restore passwords, keys, client CAs and revocation lists. Excludes `keep_files`.', schema: {type: boolean}}
       responses:
         '200':
           description: The change was committed, was a valid dry run, or changed nothing.

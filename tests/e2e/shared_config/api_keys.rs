@@ -1,9 +1,12 @@
 //! API keys in a bundle.
 
+use std::fs;
+
 use tidegate_base::auth::api_keys::KeyHash;
 
 use super::site::{REQUIREMENTS, Site, rules, runs};
-use crate::harness::acquire_permit;
+use crate::earlier_releases::previous_release;
+use crate::harness::{Requirement, acquire_permit};
 use crate::protocols::jwt::status;
 
 const AUTH: &str = "    auth: { api_keys: { file: keys.csv } }\n";
@@ -40,7 +43,7 @@ fn revoked_key_stays_revoked_until_it_is_reinstated() {
     site.nodes[0].run("apply api.yaml --dry-run").expect(true, &["keys.csv: 1 key removed"]);
     assert_statuses(&site, [200, 200]);
     site.nodes[0].run("apply api.yaml").expect(true, &[]);
-    site.nodes[1].run("config rollback").expect(true, &["1 revoked key (acme)"]);
+    site.nodes[1].run("config rollback --restore-files").expect(true, &["1 revoked key (acme)"]);
     assert_statuses(&site, [401, 200]);
 
     site.nodes.iter_mut().for_each(|node| node.kill());
@@ -60,7 +63,7 @@ fn revoked_key_stays_revoked_until_it_is_reinstated() {
 
 #[test]
 #[ignore = "release: expensive variant; needs root"]
-fn rollback_restores_deleted_rows_unless_it_keeps_the_files() {
+fn rollback_restores_deleted_rows_only_with_restore_files() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let site = Site::start(3);
     let node = &site.nodes[0];
@@ -81,8 +84,58 @@ fn rollback_restores_deleted_rows_unless_it_keeps_the_files() {
     node.run(&export).expect(false, &["is not empty"]);
     node.run("apply saved").expect(true, &["nothing has changed"]);
 
-    node.run("config rollback 1").expect(true, &warnings);
+    node.run("config rollback 1").expect(true, &["keeps the current keys.csv"]);
+    assert_statuses(&site, [401, 200]);
+    node.run("config rollback 1 --restore-files").expect(true, &warnings);
     assert_statuses(&site, [200, 401]);
+}
+
+#[test]
+#[ignore = "release: needs root and the previous release"]
+fn rollback_keeps_the_keys_on_nodes_of_the_previous_release() {
+    let requirements = [&REQUIREMENTS[..], &[Requirement::EarlierReleases]].concat();
+    let Some(_permit) = acquire_permit(&requirements) else { return };
+    let mut site = Site::start(1);
+    let old = site.add_configured_host();
+    old.binary = Some(previous_release());
+    old.start();
+    site.wait_for_cluster();
+    // From here on, the new command talks to the old node.
+    site.nodes[1].binary = None;
+    for (port, user) in [(81, "acme"), (82, "globex")] {
+        site.write("api.yaml", &rules(port, AUTH));
+        write_keys(&site, &[user]);
+        site.nodes[0].run("apply api.yaml").expect(true, &[]);
+    }
+    site.nodes[1].run("config rollback").expect(false, &["run the command on an upgraded node"]);
+    site.nodes[0].run("config rollback").expect(true, &["keeps the current keys.csv", "2 of 2"]);
+    assert_statuses(&site, [401, 200]);
+    site.nodes[1].run("config rollback 1 --restore-files").expect(true, &[]);
+    assert_statuses(&site, [200, 401]);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn failed_apply_and_rejected_rollback_name_the_keys_file() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let site = Site::start(1);
+    let node = &site.nodes[0];
+    site.write("api.yaml", &rules(81, AUTH));
+    write_keys(&site, &["acme"]);
+    node.run("apply api.yaml").expect(true, &[]);
+
+    // Nothing listens on this port, so the change fails its probation.
+    site.write("api.yaml", &rules(83, AUTH));
+    write_keys(&site, &["globex"]);
+    node.run("apply api.yaml").expect(false, &["keys.csv: the previous version applies"]);
+    assert_statuses(&site, [200, 401]);
+
+    fs::rename(site.path("keys.csv"), site.path("new.csv")).unwrap();
+    site.write("api.yaml", &rules(82, &AUTH.replace("keys.csv", "new.csv")));
+    node.run("apply api.yaml").expect(true, &[]);
+    node.run("config rollback")
+        .expect(false, &["keys.csv instead of new.csv", "1 --restore-files"]);
+    assert_statuses(&site, [401, 200]);
 }
 
 /// Writes a keys file in which each user's key equals the user's name.

@@ -34,8 +34,10 @@ pub struct ChangeOptions {
     pub allow_missing: bool,
     /// Proceed without a majority, and without nodes that cannot take part.
     pub force: bool,
-    /// In a rollback, keep the current contents of the referenced files.
+    /// In a rollback, keep the current contents of all referenced files, not only of credential files.
     pub keep_files: bool,
+    /// In a rollback, restore the credential files too.
+    pub restore_files: bool,
 }
 
 impl ConfigChange {
@@ -45,8 +47,16 @@ impl ConfigChange {
         bundle: Option<&[u8]>,
     ) -> Result<(ConfigChange, ChangeOptions), CommandError> {
         // A misspelled `dry_run` must not turn into a real change.
-        let known = ["revision", "keep_files", "dry_run", "expect", "allow_missing", "force"];
-        query.reject_unknown(if bundle.is_some() { &known[2..] } else { &known })?;
+        let known = [
+            "revision",
+            "keep_files",
+            "restore_files",
+            "dry_run",
+            "expect",
+            "allow_missing",
+            "force",
+        ];
+        query.reject_unknown(if bundle.is_some() { &known[3..] } else { &known })?;
         let flag =
             |name| parameter(query, name, "`true` or `false`").map(Option::unwrap_or_default);
         let number = |name| parameter(query, name, "a revision number");
@@ -56,7 +66,12 @@ impl ConfigChange {
             allow_missing: flag("allow_missing")?,
             force: flag("force")?,
             keep_files: flag("keep_files")?,
+            restore_files: flag("restore_files")?,
         };
+        if options.keep_files && options.restore_files {
+            let message = "`keep_files` and `restore_files` contradict each other; set only one";
+            return Err(CommandError::Invalid(message.to_owned()));
+        }
         let change = match bundle {
             Some([]) => return Err(CommandError::Invalid("the request has no bundle".to_owned())),
             Some(bundle) => ConfigChange::Apply(Bytes::copy_from_slice(bundle)),

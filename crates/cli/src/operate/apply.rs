@@ -36,9 +36,13 @@ pub(crate) struct RollbackArgs {
     /// Restore this revision [default: the one before the current revision]
     #[arg(value_name = "REVISION")]
     revision: Option<u64>,
-    /// Restore only the rules, and keep the current keys, certificates and other files
+    /// Restore only the rules, and also keep the current certificates and all other files
     #[arg(long)]
     keep_files: bool,
+    /// Restore the earlier passwords, keys, client CAs and revocation lists too, which a rollback
+    /// otherwise keeps
+    #[arg(long, conflicts_with = "keep_files")]
+    restore_files: bool,
     #[command(flatten)]
     options: ChangeArgs,
 }
@@ -73,12 +77,32 @@ pub(crate) fn apply(args: &ApplyArgs) -> Result<(), CliError> {
         print_note(format_args!("warning: {}", warning.format_with_file(&display_name(file))));
     }
     let bundle = serde_json::from_slice(&bundle.encode().map_err(failed)?).map_err(failed)?;
-    change(ApplyConfig::PATH, None, Some(&bundle), &args.options)
+    change(ApplyConfig::PATH, &[], Some(&bundle), &args.options)
 }
 
 /// Runs `tidegate config rollback`.
 pub(crate) fn rollback(args: &RollbackArgs) -> Result<(), CliError> {
-    change(RollBackConfig::PATH, Some(args), None, &args.options)
+    let revision = args.revision.map(|number| number.to_string());
+    let send = |files: (&str, Option<&str>)| {
+        let query = [("revision", revision.as_deref()), files];
+        change(RollBackConfig::PATH, &query, None, &args.options)
+    };
+    if args.keep_files {
+        return send(("keep_files", Some("true")));
+    }
+    // The default is sent too. A 0.7.0 node then rejects the request instead of restoring credentials.
+    match send(("restore_files", Some(if args.restore_files { "true" } else { "false" }))) {
+        Err(CliError::Failed(error)) if error.contains("unknown parameter `restore_files`") => {
+            if args.restore_files {
+                return send(("keep_files", Some("false")));
+            }
+            Err(failed(
+                "this node runs an earlier release, whose rollback restores revoked credentials; \
+                 run the command on an upgraded node, or add `--keep-files` or `--restore-files`",
+            ))
+        }
+        result => result,
+    }
 }
 
 /// Runs `tidegate config history`.
@@ -89,22 +113,19 @@ pub(crate) fn history(args: &ViewArgs) -> Result<(), CliError> {
 /// Sends a change, prints its report, and fails unless it succeeded.
 fn change(
     path: &str,
-    rollback: Option<&RollbackArgs>,
+    parameters: &[(&str, Option<&str>)],
     bundle: Option<&serde_json::Value>,
     args: &ChangeArgs,
 ) -> Result<(), CliError> {
-    let revision = rollback.and_then(|rollback| rollback.revision).map(|number| number.to_string());
     let expect = args.expect.map(|number| number.to_string());
-    let query = [
-        ("revision", revision.as_deref()),
-        ("keep_files", rollback.is_some_and(|rollback| rollback.keep_files).then_some("true")),
+    let options = [
         ("expect", expect.as_deref()),
         ("dry_run", args.dry_run.then_some("true")),
         ("allow_missing", args.allow_missing.then_some("true")),
         ("force", args.force.then_some("true")),
     ];
     let client = admin_client(&args.view.node)?;
-    let path = with_query(path, &query);
+    let path = with_query(path, &[parameters, &options[..]].concat());
     let (json, report) =
         block_on(Box::pin(client.change_config(&path, bundle)))?.map_err(failed)?;
     print(&if args.view.format == Format::Json {

@@ -10,6 +10,7 @@ mod build;
 mod compose;
 mod export;
 mod extract;
+mod rollback;
 pub(crate) mod shared_rules;
 #[cfg(test)]
 mod tests;
@@ -20,6 +21,7 @@ use std::path::Path;
 use base64ct::{Base64, Encoding as _};
 pub use export::EXPORT_MANIFEST;
 pub use extract::{Extraction, FileDir};
+pub use rollback::{KeptFiles, Rollback, RollbackError};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use tidegate_cluster::replication::message::MAX_PAYLOAD_BYTES;
 
@@ -113,16 +115,6 @@ impl Bundle {
     /// The referenced files, by their path in the rules without a leading `./`.
     pub fn files(&self) -> BTreeMap<&Path, &[u8]> {
         self.files.iter().map(|(path, contents)| (plain_path(path), &*contents.0)).collect()
-    }
-
-    /// Replaces each file with the one that `current` has under the same path, if any.
-    pub fn keep_files_of(&mut self, current: &Bundle) {
-        let kept = current.files();
-        for (path, contents) in &mut self.files {
-            if let Some(bytes) = kept.get(plain_path(path)) {
-                contents.0 = bytes.to_vec();
-            }
-        }
     }
 
     fn check_limits(&self) -> Result<(), BundleError> {

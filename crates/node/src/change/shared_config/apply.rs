@@ -17,7 +17,7 @@ use tidegate_cluster::replication::{
     Coordinator, Digest, Failure, History, Mode, Objection, Phase, Progress, Request, Response,
     Revision, RevisionId, Step,
 };
-use tidegate_config::bundle::{Bundle, Extraction};
+use tidegate_config::bundle::{Bundle, Extraction, KeptFiles};
 
 use super::activation::{Replicator, run_blocking};
 use super::peers::MAX_CONCURRENT_REQUESTS;
@@ -26,8 +26,6 @@ use super::report::{self, Recorder};
 use crate::services::readiness::{FirstChange, Need};
 
 const LOG_TARGET: &str = "tidegate::node::shared_config::apply";
-
-const KEEP_FILES_HINT: &str = "; a rollback with `--keep-files` restores only the rules";
 
 /// The error for a node without `cluster.shared_config`.
 pub(crate) fn not_enabled() -> CommandError {
@@ -66,19 +64,19 @@ impl Replicator {
         let starts_cluster = first_warning.is_some() && survey.base.is_none();
         recorder.add_warnings(local, Vec::from_iter(first_warning));
         let history = self.check_parent(options, &survey, starts_cluster)?;
-        let (payload, restores) = match change {
-            ConfigChange::Apply(bundle) => (normalize(bundle).await?, None),
+        let (payload, restores, kept_notice) = match change {
+            ConfigChange::Apply(bundle) => (normalize(bundle).await?, None, None),
             ConfigChange::Rollback(number) => {
                 let target = rollback_target(history.as_ref(), number)?;
-                let mut payload =
-                    self.find_payload(target).await.map_err(CommandError::NotFound)?;
-                if options.keep_files
-                    && let Some(history) = &history
-                {
-                    let combined = Box::pin(self.keep_files(payload, history.head())).await;
-                    payload = combined.map_err(CommandError::Conflict)?;
-                }
-                (payload, Some(target.number))
+                let payload = self.find_payload(target).await.map_err(CommandError::NotFound)?;
+                let (payload, notice) = match history.as_ref().zip(kept_files(options)) {
+                    Some((history, kept)) => {
+                        let combined = Box::pin(self.keep_files(payload, target, history, kept));
+                        combined.await.map_err(CommandError::Conflict)?
+                    }
+                    None => (payload, None),
+                };
+                (payload, Some(target.number), notice)
             }
         };
         let digest = Digest::of(&payload);
@@ -92,7 +90,9 @@ impl Replicator {
         drop(guard);
         let staged = staged.and_then(|staged| staged.reject_unsafe(restores.is_some()));
         let staged = staged.map(Arc::new).map_err(|errors| {
-            CommandError::Invalid(format!("the configuration is invalid:\n{errors}"))
+            // The earlier rules may not fit the files that a rollback has kept.
+            let notice = kept_notice.as_ref().map(|text| format!("\n{text}")).unwrap_or_default();
+            CommandError::Invalid(format!("the configuration is invalid:\n{errors}{notice}"))
         })?;
         *self.shared.proposed.lock() = Arc::downgrade(&staged);
         let (base, plan) = (Arc::clone(&staged.base), Arc::clone(&staged.plan));
@@ -100,8 +100,8 @@ impl Replicator {
         let changes = changes.await.map_err(CommandError::Conflict)?;
         let files = Box::pin(self.compare_files(&staged, history.as_ref(), restores)).await;
         let files = files.map_err(CommandError::Conflict)?;
-        let hint = if restores.is_some() && !options.keep_files { KEEP_FILES_HINT } else { "" };
-        recorder.add_warnings(local, files.warnings(hint));
+        recorder.add_warnings(local, Vec::from_iter(kept_notice));
+        recorder.add_warnings(local, files.warnings());
         // An unconfirmed node may know only a part of the members.
         let is_confirmed = self.shared.replica.lock().is_confirmed();
         let has_majority =
@@ -145,6 +145,9 @@ impl Replicator {
             let warning = "this change has no majority, so it is discarded if an absent node returns \
                            with a revision of the same or a higher number";
             recorder.add_warnings(local, vec![warning.to_owned()]);
+        }
+        if result.is_err() && !mode.dry_run {
+            recorder.add_warnings(local, files.failure_warnings());
         }
 
         let mut report = recorder.finish(&coordinator, result, &members, &survey.absent_voters());
@@ -332,6 +335,14 @@ impl Replicator {
 async fn normalize(bundle: Bytes) -> Result<Bytes, CommandError> {
     let encode = move || Bundle::parse(&bundle).and_then(|b| b.encode()).map_err(|e| e.to_string());
     run_blocking(encode).await.map(Bytes::from).map_err(CommandError::Invalid)
+}
+
+/// The files that a rollback keeps, or `None` if it restores all of them.
+fn kept_files(options: ChangeOptions) -> Option<KeptFiles> {
+    if options.restore_files {
+        return None;
+    }
+    Some(if options.keep_files { KeptFiles::All } else { KeptFiles::Credentials })
 }
 
 /// The revision with `number`, or else the parent of the current revision.

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tidegate_admin::humanize;
 use tidegate_cluster::replication::{History, Revision};
-use tidegate_config::bundle::{Bundle, BundleError};
+use tidegate_config::bundle::{Bundle, KeptFiles, Rollback};
 use tokio::time::timeout;
 
 use super::activation::{Replicator, run_blocking};
@@ -19,19 +20,42 @@ const MAX_SEARCHED_BYTES: usize = 64 << 20;
 const FETCH_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Replicator {
-    /// Returns the bundle in `payload` with the files of the `current` revision.
+    /// Returns the bundle in `payload`, which belongs to `target`, with the newest version of the `kept`
+    /// files. The second value is a notice that names the files that it has not restored.
     pub(super) async fn keep_files(
         &self,
         payload: Bytes,
-        current: &Revision,
-    ) -> Result<Bytes, String> {
-        let current = self.find_payload(current).await?;
-        let combine = move || -> Result<Bytes, BundleError> {
-            let mut bundle = Bundle::parse(&payload)?;
-            bundle.keep_files_of(&Bundle::parse(&current)?);
-            Ok(bundle.encode()?.into())
+        target: &Revision,
+        history: &History,
+        kept: KeptFiles,
+    ) -> Result<(Bytes, Option<String>), String> {
+        let parse = |payload: &[u8]| Bundle::parse(payload).map_err(|error| error.to_string());
+        let restore = format!("`tidegate config rollback {} --restore-files`", target.number);
+        let explain = |cause: String| {
+            format!(
+                "cannot keep the current credentials, because {cause}; apply the earlier rules \
+                 with the current files, or restore the earlier credentials with {restore}"
+            )
         };
-        run_blocking(move || combine().map_err(|error| error.to_string())).await
+        let mut rollback = run_blocking(move || Ok(Rollback::new(parse(&payload)?, kept))).await?;
+        for revision in history.revisions() {
+            if revision.id == target.id || rollback.is_complete() {
+                break;
+            }
+            let newer = self.find_payload(revision).await.map_err(explain)?;
+            let combine = move || {
+                rollback.keep_files_of(&parse(&newer)?).map_err(|error| error.to_string())?;
+                Ok(rollback)
+            };
+            rollback = run_blocking(combine).await.map_err(explain)?;
+        }
+        let (bundle, paths) = rollback.finish();
+        let payload = run_blocking(move || bundle.encode().map_err(|e| e.to_string())).await?;
+        let notice = (!paths.is_empty()).then(|| {
+            let paths = humanize::list(&paths);
+            format!("this rollback keeps the current {paths}; {restore} restores all files")
+        });
+        Ok((payload.into(), notice))
     }
 
     /// Compares the files of `staged` with the running files and with the `history`. `restores` is

@@ -67,12 +67,12 @@ impl FileChanges {
         }
     }
 
-    /// Warns about restored and removed credentials, with `hint` appended, and about revoked keys.
-    pub(crate) fn warnings(&self, hint: &str) -> Vec<String> {
+    /// Warns about restored and removed credentials, and about revoked keys.
+    pub(crate) fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         for (path, change) in &self.credentials {
             let path = path.display();
-            warnings.extend(change.warnings().iter().map(|text| format!("{path}: {text}{hint}")));
+            warnings.extend(change.warnings().iter().map(|text| format!("{path}: {text}")));
         }
         for (path, keys) in &self.still_revoked {
             warnings.push(format!(
@@ -81,6 +81,14 @@ impl FileChanges {
             ));
         }
         warnings
+    }
+
+    /// Warns that a failed change has not removed the credentials that it was meant to remove.
+    pub(crate) fn failure_warnings(&self) -> Vec<String> {
+        let describe = |path: &PathBuf| {
+            format!("{}: the previous version applies until a change is committed", path.display())
+        };
+        self.credentials.keys().map(describe).collect()
     }
 }
 
