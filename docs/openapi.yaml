@@ -2187,7 +2187,7 @@ components:
       description: "The certificates of one node."
       properties:
         certificates: {type: "array", items: {$ref: "#/components/schemas/ListedCertificate"}, description: "ACME certificates, then certificate files, then CAs. Each group is sorted by name."}
-        files_error: {type: ["string", "null"], description: "Why files failed to load, one error per line. Their previous versions stay in use."}
+        files_error: {type: ["string", "null"], description: "Why files failed to load, one error per line."}
 
     CertificatesByNode:
       type: "object"

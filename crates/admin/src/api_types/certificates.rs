@@ -11,7 +11,7 @@ use crate::schema_types;
 pub struct Certificates {
     /// ACME certificates, then certificate files, then CAs. Each group is sorted by name.
     pub certificates: Vec<Certificate>,
-    /// Why files failed to load, one error per line. Their previous versions stay in use.
+    /// Why files failed to load, one error per line.
     pub files_error: Option<String>,
 }
 

@@ -217,7 +217,7 @@ fn add_problem_lines(view: &Status, lines: &mut KeyValueLines) {
         }
     }
     if let Some(errors) = &view.certificates_fault {
-        lines.add("files", "some failed to load, so their previous versions stay in use:");
+        lines.add("files", "some failed to load:");
         for error in errors.lines() {
             lines.add("", error);
         }
