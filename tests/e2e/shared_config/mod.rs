@@ -24,6 +24,7 @@ mod site;
 mod state_items;
 mod storage;
 mod udp;
+mod unsafe_settings;
 mod upstreams;
 
 use std::fs;

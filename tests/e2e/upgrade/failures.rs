@@ -50,6 +50,10 @@ fn node_keeps_running_if_the_new_binary_fails() {
     node.install(&binary());
     node.replace_config(&format!("workers: many\n{config}"));
     assert_fails(&node, "upgrade", "workers: ");
+    let routes = "routes: [{ match: { path_prefix: /admin }, respond: 403 }, \
+                  { match: { path_regex: 'php$' }, respond: 200 }], backends:";
+    node.replace_config(&config.replace("backends:", routes));
+    assert_fails(&node, "upgrade", "bypasses the `respond`");
     let in_use = backend.address();
     node.replace_config(&config.replace(
         "rules: [",

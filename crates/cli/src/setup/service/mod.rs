@@ -72,7 +72,9 @@ pub(super) fn allow_floating_ips() -> Result<(), CliError> {
 
 /// Enables and restarts the service, and waits until the node has reached `goal`.
 pub(super) fn restart(goal: Goal) -> Result<(), CliError> {
-    let admin = tidegate_config::load(Path::new(CONFIG_FILE)).map_err(failed)?.plan.node.admin;
+    // The file of a restored node may have unsafe settings.
+    let loaded = tidegate_config::load_stored(Path::new(CONFIG_FILE)).map_err(failed)?;
+    let admin = loaded.plan.node.admin;
     let url = access_file::local_url(admin.listen, admin.tls.is_some());
     let target = url.parse().map_err(failed)?;
     // The node can run even if the unit directory is read-only.
