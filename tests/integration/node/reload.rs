@@ -222,7 +222,7 @@ async fn standalone_node_reports_its_name() {
 async fn reload_reports_validation_warnings() {
     let host = unique_host();
     let config = |more: &str| {
-        let admin = "{ match: { path_prefix: /admin }, respond: 404 }";
+        let admin = "{ match: { path_prefix: /admin }, respond: 410 }";
         web_rule(host, &format!("protocol: http, routes: [{admin}{more}]"))
     };
     let server = TestNode::start(host, &config("")).await;

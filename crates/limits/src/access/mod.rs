@@ -3,7 +3,7 @@
 pub(super) mod bans;
 pub(super) mod networks;
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use set::NetworkSet;
 pub(super) use tidegate_base::networks::set;
@@ -58,6 +58,16 @@ impl Access {
         // This test applies to trusted proxies, whose location says nothing about their clients.
         // Autonomous systems and countries are therefore ignored.
         !self.deny.is_unset() && self.decide(client) == Some(false)
+    }
+
+    /// Whether nothing is denied, and the allow list is absent or covers all addresses.
+    pub fn allows_everyone(&self) -> bool {
+        self.deny.is_unset() && !self.has_geo() && self.boundaries().all(|ip| self.allows(ip))
+    }
+
+    /// Whether only selected clients may connect, as opposed to all clients that are not denied.
+    pub fn is_allow_list(&self) -> bool {
+        !self.allow.is_unset() && self.allow.longest_prefix(Ipv4Addr::UNSPECIFIED.into()) != Some(0)
     }
 
     /// Whether a list has autonomous systems or countries, which [`Access::boundaries`] omits.

@@ -21,6 +21,14 @@ pub struct AuthorizationPlan {
     pub rules: Vec<AuthorizationRule>,
 }
 
+impl AuthorizationPlan {
+    /// Whether no client is denied anything.
+    pub fn allows_everyone(&self) -> bool {
+        self.default == Permission::Allow
+            && self.rules.iter().all(|rule| rule.action == Permission::Allow)
+    }
+}
+
 /// One authorization rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AuthorizationRule {

@@ -39,7 +39,7 @@ const ACCESS: Barrier = Barrier {
     stated_in_site_by: &["access.allow", "match.client"],
     opt_out: r#"access: { allow: ["0.0.0.0/0", "::/0"] }"#,
 };
-/// A fixed 401 or 403 acts like an access list that denies every client.
+/// A fixed 401, 403 or 404 acts like an access list that denies every client.
 const DENIAL: Barrier = Barrier { name: "`respond`", ..ACCESS };
 
 static BARRIERS: [Barrier; 5] = [
@@ -134,9 +134,10 @@ impl Barriers<'_> {
     fn dropped(&self, winner: usize, protected: usize) -> impl Iterator<Item = &'static Barrier> {
         let missing = self.missing(self.route_indexes[winner], self.route_indexes[protected]);
         missing.filter(move |barrier| {
-            !only_adds_slash(self.route_of(winner))
+            !keeps_path(self.route_of(winner))
                 && !self.is_stated(barrier, winner, protected)
-                && !self.is_separate_host(barrier, winner, protected)
+                && !self.is_default_response(barrier, winner, protected)
+                && !self.is_separate_host(winner, protected)
         })
     }
 
@@ -166,16 +167,23 @@ impl Barriers<'_> {
         (!is_common && !is_whole_host).then_some(parent)
     }
 
+    /// Whether `barrier` is the response of the plan `protected` to the requests that routes such as
+    /// `winner` leave over.
+    fn is_default_response(&self, barrier: &Barrier, winner: usize, protected: usize) -> bool {
+        let (parent, other) = (self.route_of(winner).parent, self.route_of(protected));
+        let is_parent = parent.is_some_and(|parent| parent.index == self.route_indexes[protected]);
+        barrier.name == DENIAL.name && (is_parent || other.is_catch_all())
+    }
+
     /// Whether the plan `protected` serves all remaining hosts, and its barrier is not meant for the
     /// host of the plan `winner`.
-    fn is_separate_host(&self, barrier: &Barrier, winner: usize, protected: usize) -> bool {
+    fn is_separate_host(&self, winner: usize, protected: usize) -> bool {
         let (route, other) = (self.route_of(winner), self.route_of(protected));
         if self.plans[winner].host == self.plans[protected].host || !other.is_catch_all() {
             return false;
         }
         // The author of a site may not know about a route in another file.
-        barrier.name == DENIAL.name
-            || !(self.is_site_apart_from(winner, protected) || share_backend(route, other))
+        !(self.is_site_apart_from(winner, protected) || share_backend(route, other))
     }
 
     fn is_site_apart_from(&self, winner: usize, protected: usize) -> bool {
@@ -208,8 +216,14 @@ pub(super) fn only_adds_slash(route: &RoutePlan) -> bool {
     }
 }
 
+/// Whether a route redirects to the same path, which the route that serves it can still protect.
+fn keeps_path(route: &RoutePlan) -> bool {
+    only_adds_slash(route)
+        || matches!(&route.action, RouteAction::Redirect { to, .. } if to.contains("{path}"))
+}
+
 fn find_barrier(name: &str, route: &RoutePlan) -> Option<&'static Barrier> {
-    // Other error statuses usually stand for a page that is missing or under maintenance.
+    // Other error statuses usually stand for a page that is gone or under maintenance.
     if name == DENIAL.name && !is_denial(route) {
         return None;
     }
@@ -217,7 +231,7 @@ fn find_barrier(name: &str, route: &RoutePlan) -> Option<&'static Barrier> {
 }
 
 fn is_denial(route: &RoutePlan) -> bool {
-    matches!(route.action, RouteAction::Respond { status: 401 | 403, .. })
+    matches!(route.action, RouteAction::Respond { status: 401 | 403 | 404, .. })
 }
 
 fn share_backend(route: &RoutePlan, other: &RoutePlan) -> bool {

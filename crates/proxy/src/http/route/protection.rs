@@ -70,14 +70,16 @@ impl Protections {
             | RouteAction::Forward(_) => {}
         }
         for route in parent.into_iter().chain([plan]) {
-            all.extend(route.authorization.clone().map(Protection::Authorization));
+            // The settings that declare a route public protect nothing.
+            let policy = route.authorization.as_ref().filter(|policy| !policy.allows_everyone());
+            all.extend(policy.cloned().map(Protection::Authorization));
         }
         for kind in FilterKind::ALL {
             match kind {
                 FilterKind::Access => {
                     for route in parent.into_iter().chain([plan]) {
                         let list = &route.access;
-                        if *list != Access::default() {
+                        if !list.allows_everyone() {
                             all.push(Protection::Access(list.clone()));
                         }
                     }
@@ -155,12 +157,10 @@ impl Protections {
         barriers.find(|required| required.is_evaded(other, client)).map(Protection::key)
     }
 
-    /// Whether a barrier rejects any client. An access list that allows all addresses does not.
+    /// Whether a barrier keeps the public out. An access list that only blocks some clients does not.
     pub(super) fn has_barrier(&self) -> bool {
         self.0.iter().any(|protection| match protection {
-            Protection::Access(access) => {
-                access.has_geo() || access.boundaries().any(|ip| !access.allows(ip))
-            }
+            Protection::Access(access) => access.is_allow_list(),
             other => other.is_barrier(),
         })
     }

@@ -2,14 +2,14 @@
 
 use super::*;
 
-/// The warnings for two routes: the first returns 404 and the second serves requests. If the first
+/// The warnings for two routes: the first returns 410 and the second serves requests. If the first
 /// returns 403, each warning must be an error instead.
 fn warnings(blocked: &str, served: &str, extra_routes: &str) -> Vec<String> {
     let text = http_rule(&format!(
         "routes: [{{ match: {{ {blocked} }}, respond: 403 }}, \
          {{ match: {{ {served} }}, backends: [\"b:1\"] }}, {extra_routes}]"
     ));
-    let warnings = load_valid(&text.replace("respond: 403", "respond: 404")).warnings;
+    let warnings = load_valid(&text.replace("respond: 403", "respond: 410")).warnings;
     let denying = stored(&text);
     let counts = (denying.plan.written.unsafe_settings().len(), denying.warnings.len());
     assert_eq!(counts, (warnings.len(), 0), "{text}");
@@ -243,5 +243,32 @@ fn barrier_for_all_hosts_is_lost_only_to_a_host_with_the_same_backend() {
         let routes =
             format!("{{ upstream: app, {LOGIN} }}, {{ match: {{ host: a.test }}, {action} }}");
         assert_eq!(lost_barriers(&routes).len(), count, "{action}");
+    }
+}
+
+#[test]
+fn path_that_is_hidden_with_404_is_protected() {
+    let routes = "{ match: { path_prefix: /metrics }, respond: 404 }, \
+                  { match: { host: a.test }, upstream: app }";
+    assert_eq!(lost_barriers(routes), ["routes[1].access"]);
+}
+
+#[test]
+fn routes_that_expose_nothing_need_no_exception() {
+    let below = "{ match: { path_prefix: /a/b }, upstream: app }";
+    let by_header = "{ match: { headers: { x-version: '2' } }, upstream: app }";
+    for routes in [
+        format!("{by_header}, {{ respond: 403 }}"),
+        "{ match: { path_regex: '^/[a-z]+$' }, upstream: app }, { respond: 404 }".to_owned(),
+        format!("{{ match: {{ path_prefix: /a }}, respond: 404, routes: [{by_header}] }}"),
+        format!(
+            "{{ match: {{ path_prefix: /a }}, access: {{ allow: [0.0.0.0/0, '::/0'] }}, upstream: app }}, {below}"
+        ),
+        format!(
+            "{{ match: {{ path_prefix: /a }}, {LOGIN}, upstream: app }}, \
+             {{ match: {{ host: www.a.test }}, redirect: 'https://a.test{{path}}' }}"
+        ),
+    ] {
+        assert_eq!(lost_barriers(&routes), [""; 0], "{routes}");
     }
 }
