@@ -257,7 +257,7 @@ impl PathRegex {
     }
 
     /// Whether the expression matches a path in its comparable form.
-    pub(super) fn is_match(&self, path: &str) -> bool {
+    pub fn is_match(&self, path: &str) -> bool {
         self.compiled.is_match(&self.matching().subject(path))
     }
 }

@@ -75,6 +75,37 @@ async fn route_publishes_the_protected_paths_that_it_names() {
     site.assert_statuses(2, &cases).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn fixed_error_hides_only_a_path_that_another_route_would_forward() {
+    let site = Site::start(
+        "routes: [{ name: rest, respond: 404 }, { match: { path: / }, redirect: /app/ }, \
+         { match: { path: /favicon.ico }, respond: 404 }, \
+         { match: { path_prefix: /app/metrics }, respond: 403 }, \
+         { match: { path_prefix: /app }, strip_prefix: /app, APP }, \
+         { match: { path_prefix: /v2 }, strip_prefix: /v2, APP }]",
+    )
+    .await;
+    let cases = [
+        ("GET /app/news", 200),
+        ("GET /app/favicon.ico", 200),
+        ("GET /v2/news", 200),
+        ("GET /v2/metrics", 400),
+    ];
+    site.assert_statuses(2, &cases).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn route_for_the_top_of_a_directory_does_not_affect_its_pages() {
+    let public = "access: { allow: [0.0.0.0/0, '::/0'] }, APP";
+    let site = Site::start(&format!(
+        "routes: [{{ name: rest, PRIVATE, APP }}, {{ match: {{ path: [/, /static] }}, {public} }}, \
+         {{ match: {{ path_prefix: /assets }}, strip_prefix: /assets, rewrite_prefix: /static, {public} }}, \
+         {{ match: {{ path_regex: '^/ui/(css|js)/' }}, strip_prefix: /ui, {public} }}]"
+    ))
+    .await;
+    site.assert_statuses(2, &[("GET /assets/a.css", 200), ("GET /ui/css/a.css", 200)]).await;
+}
+
 #[test]
 fn open_route_to_the_root_of_a_protected_backend_is_an_error() {
     let check = |settings: &str| {
@@ -82,7 +113,7 @@ fn open_route_to_the_root_of_a_protected_backend_is_an_error() {
         let text = format!(
             "rules: [{{ listen: '127.0.0.1:80', protocol: http, routes: [\
              {{ name: rest, access: {{ allow: [10.0.0.0/8] }}, backends: ['127.0.0.1:81'] }}, \
-             {{ access: {{ allow: [0.0.0.0/0, '::/0'] }}, {settings} }}] }}]"
+             {{ {settings} }}] }}]"
         );
         std::fs::write(dir.path().join("lb.yaml"), text).unwrap();
         tidegate_config::load(&dir.path().join("lb.yaml"))
@@ -93,11 +124,18 @@ fn open_route_to_the_root_of_a_protected_backend_is_an_error() {
         "match: { path_prefix: /pub }, strip_prefix: /pub",
         "match: { path_regex: '^/pub/(.*)' }, rewrite: '/{1}'",
     ] {
-        let route = format!("{rewrite}, backends: ['127.0.0.1:81']");
-        let error = check(&route).unwrap_err();
-        assert!(error.contains("every path of the backend"), "{error}");
-        assert_eq!(check(&route.replace(":81", ":82")), Ok(()));
-        assert_eq!(check(&format!("{route}, http: {{ reject_ambiguous: false }}")), Ok(()));
+        let route =
+            |access| format!("{rewrite}, backends: ['127.0.0.1:81'], access: {{ {access} }}");
+        for access in ["allow: [0.0.0.0/0, '::/0']", "allow: [0.0.0.0/0]", "deny: [192.0.2.1]"] {
+            let route = route(access);
+            let error = check(&route).unwrap_err();
+            assert!(error.contains("every path of the backend"), "{error}");
+            assert_eq!(check(&route.replace(":81", ":82")), Ok(()));
+            assert_eq!(check(&format!("{route}, http: {{ reject_ambiguous: false }}")), Ok(()));
+        }
+        for access in ["allow: [192.0.2.0/24]", "allow: [0.0.0.0/8, '2001:db8::/32']"] {
+            assert_eq!(check(&route(access)), Ok(()));
+        }
     }
 }
 

@@ -2,8 +2,13 @@
 
 use std::collections::{BTreeSet, HashMap};
 
+use tidegate_http::route::PathPattern;
+
 use super::{PrefixRewrite, Protections, Route};
 use crate::plan::http_plan::{PathMatch, RoutePlan};
+
+/// A path segment that no route names.
+const ARBITRARY_PAGE: &str = "anypage";
 
 /// How a route's backend paths relate to those of the other routes of its rule.
 #[derive(Default)]
@@ -12,6 +17,8 @@ pub(in crate::http) struct Aliases {
     pub(in crate::http) named_targets: Vec<String>,
     /// Whether the route admits every client, and its rewrite lets them choose any path of the backend.
     pub(in crate::http) opens_backend: bool,
+    /// Whether the route publishes all paths of the backend, and so singles none of them out.
+    is_whole_backend: bool,
     /// The `Host` that the route sets. A backend can serve other resources for another host.
     pub(in crate::http) backend_host: Option<String>,
     /// The path mappings through which a protected route may publish this route's backend paths.
@@ -27,29 +34,41 @@ impl Aliases {
         prefix: Option<&PrefixRewrite>,
     ) -> Self {
         let mut aliases = Aliases::default();
-        let any_path = [PathMatch::Regex(String::new())];
+        let to_backend = |path: &str| match (&plan.rewrite, prefix) {
+            (Some(rewrite), _) => rewrite.sample_path(path),
+            (None, Some(prefix)) => prefix.replace(path).into_owned(),
+            (None, None) => path.to_owned(),
+        };
+        let any_path = [PathMatch::Prefix("/".to_owned())];
         let patterns =
             if plan.matches.paths.is_empty() { &any_path[..] } else { &plan.matches.paths };
+        let (mut maps_to_root, mut names_pages) = (false, false);
         for pattern in patterns {
             let path = match pattern {
-                PathMatch::Exact(path) | PathMatch::Prefix(path) => path.as_str(),
-                PathMatch::Regex(_) => prefix.map_or("/", |prefix| prefix.strip.as_str()),
+                PathMatch::Prefix(path) if path != "/" => path.as_str(),
+                PathMatch::Exact(path) => path.as_str(),
+                _ => prefix.map_or("/", |prefix| prefix.strip.as_str()),
             };
-            let (target, is_root) = match (&plan.rewrite, prefix) {
-                (Some(rewrite), _) => (rewrite.sample_path(path), rewrite.is_only_a_capture()),
-                (None, Some(prefix)) => {
-                    let target = prefix.replace(path).into_owned();
-                    let is_root = target == "/";
-                    (target, is_root)
+            aliases.named_targets.push(to_backend(path));
+            if matches!(pattern, PathMatch::Exact(_)) {
+                names_pages = true;
+                continue;
+            }
+            // Another route often serves the top of a directory, so a page stands for the rest.
+            let page = format!("{}/{ARBITRARY_PAGE}", path.trim_end_matches('/'));
+            aliases.named_targets.push(to_backend(&page));
+            let is_root = match &plan.rewrite {
+                Some(rewrite) => rewrite.is_only_a_capture(),
+                None => {
+                    prefix.is_some() && to_backend(path) == "/" && accepts(plan, pattern, &page)
                 }
-                (None, None) => (path.to_owned(), false),
             };
-            aliases.opens_backend |= is_root && !matches!(pattern, PathMatch::Exact(_));
-            aliases.named_targets.push(target);
+            maps_to_root |= is_root;
+            names_pages |= !is_root;
         }
-        if aliases.opens_backend && Protections::barriers_of(plan, parent).has_barrier() {
-            aliases.opens_backend = false;
-        }
+        aliases.is_whole_backend = !names_pages;
+        aliases.opens_backend =
+            maps_to_root && !Protections::barriers_of(plan, parent).has_barrier();
         aliases.backend_host = plan.backend_host().map(str::to_owned);
         aliases
     }
@@ -66,8 +85,15 @@ pub(in crate::http) fn link_aliases(routes: &mut [&mut Route]) {
         return;
     }
     let mut prefixes: HashMap<String, BTreeSet<PrefixRewrite>> = HashMap::new();
-    for route in routes.iter().filter(|route| route.is_protected()) {
+    let blocking = routes.iter().filter(|route| route.is_blocking());
+    let blocked = Vec::from_iter(blocking.flat_map(|route| &route.aliases.named_targets));
+    for route in routes.iter() {
         let Some(prefix) = &route.prefix else { continue };
+        let protects_part = route.is_protected() && !route.aliases.is_whole_backend;
+        // A fixed error below the prefix hides a path of this route's backends.
+        if !protects_part && !blocked.iter().any(|path| path.starts_with(&prefix.strip)) {
+            continue;
+        }
         for name in backend_names(route) {
             prefixes.entry(name).or_default().insert(prefix.clone());
         }
@@ -85,6 +111,13 @@ pub(in crate::http) fn link_aliases(routes: &mut [&mut Route]) {
         }
         route.aliases.mappings = mappings.into_iter().collect();
     }
+}
+
+/// Whether the `pattern` of the route of `plan` matches `page`, which is below its prefix.
+fn accepts(plan: &RoutePlan, pattern: &PathMatch, page: &str) -> bool {
+    let PathMatch::Regex(text) = pattern else { return true };
+    let compiled = PathPattern::regex_for(text, plan.options.path_matching);
+    matches!(compiled, Ok(PathPattern::Regex(regex)) if regex.is_match(page))
 }
 
 /// The names of the route's pools and of their backends. A discovered pool can start without backends.

@@ -122,10 +122,7 @@ fn serves_same_resource(
     index: Option<usize>,
     reading: &Reading<'_>,
 ) -> bool {
-    // If no route forwards such requests, any backend may have the hidden resource.
-    let Some(other) = cx.http.route_at(forwarding_index(cx, index, reading)) else {
-        return mapping.is_none();
-    };
+    let Some(other) = cx.http.route_at(forwarding_index(cx, index, reading)) else { return false };
     other.rewrite.is_none()
         && other.prefix.as_ref() == mapping
         && other.aliases.backend_host == cx.route.aliases.backend_host
