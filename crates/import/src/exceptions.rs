@@ -4,11 +4,12 @@
 use serde_json::{Value, json};
 
 use crate::output::Translation;
-use crate::yaml;
+use crate::{aliases, yaml};
 
 impl Translation {
     /// Writes each of the `fields` that is a route's missing `auth` or `access`, such as
-    /// `rules[0].routes[1].auth`, with a value that changes nothing. Returns whether there was any.
+    /// `rules[0].routes[1].auth`, with a value that changes nothing. A route whose `strip_prefix` or
+    /// `rewrite` is listed gets `reject_ambiguous: false`. Returns whether anything was written.
     pub fn state_exceptions<'a>(&mut self, fields: impl Iterator<Item = &'a str>) -> bool {
         let mut is_changed = false;
         for field in fields {
@@ -28,6 +29,10 @@ fn state_exception(document: &mut Value, field: &str) -> Option<()> {
         }
         let (list, index) = step.strip_suffix(']')?.split_once('[')?;
         level = level.get_mut(list)?.get_mut(index.parse::<usize>().ok()?)?;
+    }
+    if matches!(key, "strip_prefix" | "rewrite") && level["http"]["reject_ambiguous"].is_null() {
+        aliases::allow_ambiguous(level);
+        return Some(());
     }
     if !level[key].is_null() {
         return None;

@@ -6,6 +6,7 @@
 
 #![forbid(unsafe_code)]
 
+mod aliases;
 mod closed;
 mod differences;
 mod directive;

@@ -148,7 +148,7 @@ impl Pattern {
     }
 
     /// Returns text with which every match starts, and whether its case is ignored.
-    fn start(&self) -> (&str, bool) {
+    pub(crate) fn start(&self) -> (&str, bool) {
         match self {
             Pattern::Any => ("", false),
             Pattern::Exact(text) => (text, false),

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::matcher::{Matcher, Pattern, encode};
 use crate::route::Route;
-use crate::yaml;
+use crate::{aliases, yaml};
 
 /// Bounds the routes of one site, which are compared in pairs.
 pub(crate) const MAX_ROUTES: usize = 2000;
@@ -18,7 +18,9 @@ pub(crate) const TOO_MANY: &str = "the site needs more than 2,000 routes or 100 
 
 /// Returns the routes with their `match`, or `None` if there are too many.
 pub(crate) fn arrange(routes: &[Route]) -> Option<Vec<Value>> {
-    let reversed = outrank_later_routes(routes)?;
+    let mut routes = routes.to_vec();
+    aliases::keep_open(&mut routes);
+    let reversed = outrank_later_routes(&routes)?;
     let mut arranged: Vec<Value> = Vec::new();
     let mut later_regexes: Vec<&Pattern> = Vec::new();
     for route in &reversed {

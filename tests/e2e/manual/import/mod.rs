@@ -93,6 +93,23 @@ fn the_redirect_to_a_protected_location_causes_no_warning() {
     assert!(!report.contains("warning:"), "{report}");
 }
 
+#[test]
+fn ambiguity_check_is_off_only_for_an_open_alias_of_a_protected_path() {
+    let admin = "location /admin/ { deny 10.0.0.1; proxy_pass http://app; }";
+    for (locations, is_off) in [
+        ("location /v1/ { proxy_pass http://app/; }", true),
+        ("location /v1/ { proxy_pass http://other/; }", false),
+        ("location /v1/ { proxy_pass http://app/static/; }", false),
+        ("location /v1/ { deny 10.0.0.1; proxy_pass http://app/; }", false),
+        ("location /v1/ { proxy_pass http://app/; } location /v1/admin/ { return 403; }", false),
+    ] {
+        let output = import(&["nginx"], &format!("{admin} {locations}"));
+        let yaml = String::from_utf8_lossy(&output.stdout);
+        assert!(output.status.success(), "{output:?}");
+        assert_eq!(yaml.contains("reject_ambiguous: false"), is_off, "{yaml}");
+    }
+}
+
 /// Returns the report of `tidegate check` on a valid configuration.
 fn check(text: &str) -> String {
     let directory = temp_dir();
