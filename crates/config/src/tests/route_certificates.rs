@@ -204,3 +204,26 @@ fn authorization_with_only_allow_rules_denies_all_other_clients() {
     let errors = load("{ rules: [] }").unwrap_err().to_string();
     assert!(errors.contains("has no rules and no `default`"), "{errors}");
 }
+
+#[test]
+fn deny_rule_must_block_the_clients_that_it_appears_to_block() {
+    use tidegate_limits::Permission::{Allow, Deny};
+
+    let dir = tempfile::tempdir().unwrap();
+    certs::write(&dir.path().join("a"), &["a.example"]);
+    for (section, errors, default) in [
+        ("rules: [a-allow-b:1, '*-deny-b:1']", 1, Deny),
+        ("rules: [a-allow-b:1, '*-deny-b:1'], default: allow", 0, Allow),
+        ("rules: [a-deny-b:1]", 0, Allow),
+        ("rules: [a-deny-b:2]", 1, Allow),
+    ] {
+        let text = format!(
+            "rules: [{{ listen: '127.0.0.1:1', backends: ['b:1'], authorization: {{ {section} }}, \
+             tls: {{ cert: a.crt, key: a.key, client_ca: a.crt, client_auth: optional }} }}]"
+        );
+        std::fs::write(dir.path().join("lb.yaml"), text).unwrap();
+        let plan = crate::load_stored(&dir.path().join("lb.yaml")).unwrap().plan;
+        assert_eq!(plan.written.unsafe_settings().len(), errors, "{section}");
+        assert_eq!(plan.rules[0].authorization.as_ref().unwrap().default, default, "{section}");
+    }
+}

@@ -771,7 +771,7 @@ fn warns_once_about_each_likely_mistake() {
             "the rule has no backend 127.0.0.1:8000",
             format!(
                 "tls: {{ {TLS}, client_ca: ca.crt }}\n\
-                 authorization: {{ rules: [\"client.a-deny-127.0.0.1:8000\"] }}"
+                 authorization: {{ rules: [\"client.a-allow-127.0.0.1:8000\"] }}"
             ),
         ),
     ] {

@@ -15,9 +15,10 @@ pub(super) fn plan(
     authorization: &file::Authorization,
     backends: &[BackendPlan],
     routes: &[TlsRoute],
-    section_path: &str,
+    context: RuleContext<'_>,
     diagnostics: &mut Diagnostics<'_>,
 ) -> AuthorizationPlan {
+    let section_path = context.field("authorization");
     let mut rules = Vec::with_capacity(authorization.rules.len());
     for (i, rule) in authorization.rules.iter().enumerate() {
         let Some(file::AuthorizationRule {
@@ -34,13 +35,13 @@ pub(super) fn plan(
         let addresses = backends.iter().map(|backend| &backend.address);
         if let Some(backend) = backend.as_ref().filter(|backend| !may_be_among(backend, addresses))
         {
-            // The backend may be added by command, so the rule may apply later.
+            // The backend may be added by command, so the rule is kept.
             let message = format!("the rule has no backend {backend}");
-            diagnostics.warn(
-                &rule_path,
-                message,
-                "use one of the rule's backends, or add this backend",
-            );
+            let hint = "use one of the rule's backends, or add this backend";
+            match action {
+                file::Permission::Deny => diagnostics.unsafe_setting(&rule_path, message, hint),
+                file::Permission::Allow => diagnostics.warn(&rule_path, message, hint),
+            }
         }
         if let Some(character) = doubtful_sign(identity) {
             let identity_field = format!("{rule_path}.identity");
@@ -80,7 +81,10 @@ pub(super) fn plan(
         }
         rules.push(rule);
     }
-    AuthorizationPlan { default: permission(authorization.default_permission()), rules }
+    let mut plan =
+        AuthorizationPlan { default: permission(authorization.default_permission()), rules };
+    check_default(authorization, &mut plan, context, diagnostics);
+    plan
 }
 
 /// Checks that `route` exists and, if `backend` is given, leads to that backend.
@@ -138,8 +142,9 @@ pub(super) fn require_identity(
 }
 
 /// Reports a `default` that allows clients which the section appears to deny.
-pub(super) fn check_default(
+fn check_default(
     authorization: &file::Authorization,
+    plan: &mut AuthorizationPlan,
     context: RuleContext<'_>,
     diagnostics: &mut Diagnostics<'_>,
 ) {
@@ -153,12 +158,24 @@ pub(super) fn check_default(
         diagnostics.unsafe_setting(&field, message, "write `default: deny` or `default: allow`");
     }
     let Some(tls) = &context.rule.tls else { return };
-    let denies = |rule: &file::AuthorizationRule| rule.action == Some(file::Permission::Deny);
-    if tls.client_auth == Some(ClientAuth::Optional)
-        && authorization.default_permission() == file::Permission::Allow
-        && authorization.rules.iter().flatten().any(denies)
+    if tls.client_auth != Some(ClientAuth::Optional)
+        || plan.default == Permission::Deny
+        || plan.allows_everyone()
     {
-        let message = "clients without a certificate match only `default`, which allows everything";
+        return;
+    }
+    let message = "clients without a certificate match only `default`, which allows everything";
+    let denies_all =
+        |rule: &AuthorizationRule| rule.action == Permission::Deny && rule.identity == "*";
+    if authorization.default.is_none() && plan.rules.iter().any(denies_all) {
+        let hint = "write `default: deny`, or `default: allow` to admit them";
+        diagnostics.unsafe_setting(&field, message, hint);
+        // Only the clients without a certificate lose their access.
+        let (identity, action) = ("*".to_owned(), Permission::Allow);
+        let text = format_rule(&identity, action, None, None);
+        plan.rules.push(AuthorizationRule { text, identity, action, backend: None, route: None });
+        plan.default = Permission::Deny;
+    } else {
         let hint = "write `default: deny` with allow rules, or `client_auth: required`";
         diagnostics.warn(&field, message, hint);
     }

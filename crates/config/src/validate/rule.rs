@@ -228,8 +228,6 @@ fn authorization(
 ) -> Option<AuthorizationPlan> {
     let config = context.rule.authorization.as_ref()?;
     authorization::require_identity(context, "authorization", diagnostics);
-    authorization::check_default(config, context, diagnostics);
-    let field = context.field("authorization");
     // Clients never reach a mirror, so `authorization` cannot name its backends.
     let pools = rule.pools().filter(|pool| !pool.is_mirror);
     let backends: Vec<_> = pools.flat_map(|pool| pool.backends.clone()).collect();
@@ -239,7 +237,7 @@ fn authorization(
             route.backends = pool.backends.iter().map(|backend| backend.address.clone()).collect();
         }
     }
-    Some(authorization::plan(config, &backends, &routes, &field, diagnostics))
+    Some(authorization::plan(config, &backends, &routes, context, diagnostics))
 }
 
 /// Reports rule names that collide with the full name of a route.

@@ -14,7 +14,7 @@ fn run(args: &str, routes: &str, variables: &[(&str, &str)]) -> String {
     command.current_dir(&dir).envs(variables.iter().copied());
     let output = command.args(args.split(' ')).arg("lb.yaml").output().unwrap();
     let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-    assert!(output.status.success(), "{text}");
+    assert_eq!(output.status.success(), !text.contains("generated name contains"), "{text}");
     text
 }
 
@@ -45,7 +45,7 @@ fn generated_name_shows_an_unset_secret_by_name() {
 }
 
 #[test]
-fn check_warns_only_about_a_secret_in_a_generated_name() {
+fn check_rejects_only_a_secret_in_a_generated_name() {
     let variables = [("TOKEN", "S3cret+a"), ("AUTH_SERVICE", "login"), ("PASSWORD", "admin")];
     for (keys, is_reported) in [
         ("match: { path: '/hook/${TOKEN}' }", true),

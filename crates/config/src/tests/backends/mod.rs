@@ -174,3 +174,12 @@ fn server_name_without_tls_never_results_in_plaintext() {
         assert_eq!(plan.rules[0].pool.backends[0].tls.is_some(), has_tls, "{keys}");
     }
 }
+
+#[test]
+fn server_name_does_not_override_disabled_backend_tls() {
+    let loaded = load_valid(
+        "rules: [{ listen: '127.0.0.1:1', backend_tls: { enabled: false }, \
+         backends: [{ address: 'b:1', server_name: b.test }] }]",
+    );
+    assert!(loaded.plan.rules[0].pool.backends[0].tls.is_none());
+}

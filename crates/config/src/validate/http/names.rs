@@ -33,7 +33,7 @@ pub(super) fn name_routes<'f>(
         let path = format!("{owner_path}.routes[{index}]");
         let name = config.name.clone().unwrap_or_else(|| derive_name(&config.matches));
         if config.name.is_none() {
-            warn_about_secret(&name, &format!("{path}.match"), diagnostics);
+            reject_secret(&name, &format!("{path}.match"), diagnostics);
         }
         match index_by_name.get(&name) {
             Some(first) if config.name.is_some() => {
@@ -78,9 +78,9 @@ pub(super) fn nested_name(
     name
 }
 
-/// Warns if the `name` generated from `field` contains a secret. The secret cannot be left out,
+/// Reports an error if the `name` generated from `field` contains a secret. The secret cannot be left out,
 /// because nodes of all versions identify the route's limits, overrides and saved state by its name.
-fn warn_about_secret(name: &str, field: &str, diagnostics: &mut Diagnostics<'_>) {
+fn reject_secret(name: &str, field: &str, diagnostics: &mut Diagnostics<'_>) {
     let positions = diagnostics.positions;
     if let Some(position) = positions.fields.get(field)
         && let Some(variable) = positions.redactor.variable_in_name(name, *position)
@@ -89,7 +89,7 @@ fn warn_about_secret(name: &str, field: &str, diagnostics: &mut Diagnostics<'_>)
             "the route's generated name contains the value of `${{{variable}}}`, and appears in \
              logs, metrics and the admin API"
         );
-        diagnostics.warn(field, message, "add `name:` to the route");
+        diagnostics.unsafe_setting(field, message, "add `name:` to the route");
     }
 }
 

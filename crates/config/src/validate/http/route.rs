@@ -139,10 +139,9 @@ fn route_authorization(
 ) -> Option<AuthorizationPlan> {
     let (config, context) = (route.config.authorization.as_ref()?, route.position);
     authorization::require_identity(context, "authorization", diagnostics);
-    authorization::check_default(config, context, diagnostics);
     let backends: Vec<_> =
         action.groups().iter().flat_map(|group| group.pool.backends.clone()).collect();
-    Some(authorization::plan(config, &backends, &[], &context.field("authorization"), diagnostics))
+    Some(authorization::plan(config, &backends, &[], context, diagnostics))
 }
 
 /// Returns `strip_prefix` and `rewrite_prefix`. A route that changes the path itself inherits neither.
