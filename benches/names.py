@@ -7,6 +7,9 @@ compose  Runs three nodes and two services on the same port with Docker Compose.
          The case fails if a round swaps nothing, or misroutes for longer than the target.
 quiet    The same, but no request or health check fails during the restart, so only the periodic
          lookups can reveal the swap.
+stopped  Stops a service, and gives its address to an unrelated container on the same port. The host's
+         name server denies the stopped name, fails or is silent. The case fails if the unrelated
+         container gets a request later than the target, or if the site does not return afterward.
 lookups  Runs a node with 1,000 names without a dot, each in two pools, and counts their queries.
 
 The script needs Linux, Python 3.11, root, Docker, Docker Compose and the Debian package iproute2.
@@ -14,6 +17,7 @@ It pulls no image.
 """
 
 import collections
+import concurrent.futures
 import contextlib
 import ctypes
 import functools
@@ -39,6 +43,9 @@ TARGET_SECONDS = 3
 # A round ends after this many seconds of correct responses.
 STABLE_SECONDS = 2.5
 ROUND_TIMEOUT_SECONDS = 90
+STOPPED_TARGET_SECONDS, STOPPED_WATCH_SECONDS = 6, 15
+# The response codes of the host's name server for a stopped container. `None` sends no response.
+HOST_REPLIES = {"NXDOMAIN": 3, "SERVFAIL": 2, "no response": None}
 NAMES, LOOKUP_SECONDS = 1000, 20
 CLONE_NEWNS, CLONE_NEWNET = 0x20000, 0x40000000
 
@@ -54,6 +61,27 @@ class Project:
 
     def container(self, service: str) -> str:
         return self.run("ps", "-q", service).strip()
+
+
+@dataclass(frozen=True)
+class Containers:
+    """Starts containers on the network that has the name of their image, until `stack` is closed."""
+
+    image: str
+    name_server: str
+    stack: contextlib.ExitStack
+
+    def start(self, name: str, options: list[str], command: list[str]) -> str:
+        network = ["--network", self.image, "--network-alias", name, "--dns", self.name_server]
+        container = output("docker", "run", "--detach", *network, *options, self.image, *command)
+        container = container.strip()
+        remove = ["docker", "rm", "--force", container]
+        self.stack.callback(subprocess.run, remove, capture_output=True)
+        return container
+
+    def start_service(self, name: str) -> str:
+        command = ["backend-server", "--http", "--listen", "0.0.0.0:8000", "--name", name]
+        return self.start(name, [], command)
 
 
 @dataclass(frozen=True)
@@ -90,7 +118,99 @@ def summary(seconds: list[float]) -> str:
     return f"{statistics.median(seconds):.1f} s, {max(seconds):.1f} s"
 
 
-def start_project(bench: Bench, is_quiet: bool) -> Project:
+def measure_stops(bench: Bench) -> Iterator[Row]:
+    image = build_image(bench)
+    output("docker", "network", "create", image)
+    bench.stack.callback(output, "docker", "network", "rm", image)
+    template = "{{(index .IPAM.Config 0).Gateway}}"
+    gateway = output("docker", "network", "inspect", "--format", template, image).strip()
+    slowest = 0.0
+    for label, code in HOST_REPLIES.items():
+        with contextlib.ExitStack() as stack:
+            server = stack.enter_context(socket.socket(type=socket.SOCK_DGRAM))
+            server.bind((gateway, 53))
+            queries: list[bytes] = []
+            stop = threading.Event()
+            thread = threading.Thread(target=reject_names, args=(server, code, queries, stop))
+            thread.start()
+            stack.callback(thread.join)
+            stack.callback(stop.set)
+            containers = Containers(image, gateway, stack)
+            shop = containers.start_service("shop")
+            # Without health checks, only the lookups can end the requests to the old address.
+            rule = {"listen": "0.0.0.0:8080", "protocol": "http", "backends": ["shop:8000"]}
+            rules = json.dumps([{**rule, "health_check": {"type": "none"}}])
+            bench.write("default.yaml", f"workers: 1\nrules: {json.dumps([rule])}\n")
+            bench.write("quiet.yaml", f"workers: 1\nrules: {rules}\n")
+            mount = ["--volume", f"{bench.directory}:/config:ro"]
+            nodes = [
+                address_of(containers.start(name, mount, ["run", f"/config/{name}.yaml"]))
+                for name in ["default", "quiet"]
+            ]
+            wait_for_shop(nodes)
+            rounds = [stop_shop(containers, shop, nodes) for _ in range(bench.rounds)]
+            require(bool(queries), "Docker has forwarded no query to the host's name server")
+        misrouted, recovered = (list(times) for times in zip(*rounds))
+        name = f"{bench.rounds} stops, {label}"
+        target = f"{STOPPED_TARGET_SECONDS} s"
+        yield Row(f"{name}: last misrouted request, median and maximum", summary(misrouted), target)
+        yield Row(f"{name}: time until the restarted service responds", summary(recovered))
+        slowest = max(slowest, *misrouted)
+    require(slowest <= STOPPED_TARGET_SECONDS, "a stopped container's address got late requests")
+
+
+def stop_shop(containers: Containers, shop: str, nodes: list[str]) -> tuple[float, float]:
+    """Replaces the shop with an unrelated container, and later starts it again.
+
+    Returns the seconds from the stop to the last misrouted request, and from the start to recovery.
+    """
+    address = address_of(shop)
+    stopped_at = time.monotonic()
+    output("docker", "kill", shop)
+    output("docker", "wait", shop)
+    unrelated = containers.start_service("unrelated")
+    require(address_of(unrelated) == address, "the unrelated container has another address")
+    misrouted = [0.0]
+
+    def run_client(node: str) -> None:
+        while time.monotonic() < stopped_at + STOPPED_WATCH_SECONDS:
+            if request(node, "shop") == "unrelated":
+                misrouted.append(time.monotonic() - stopped_at)
+            time.sleep(0.05)
+
+    with concurrent.futures.ThreadPoolExecutor(len(nodes)) as clients:
+        list(clients.map(run_client, nodes))
+    require(request(address, "shop", 8000) == "unrelated", "the unrelated container is down")
+    output("docker", "rm", "--force", unrelated)
+    output("docker", "start", shop)
+    started_at = time.monotonic()
+    wait_for_shop(nodes)
+    return max(misrouted), time.monotonic() - started_at
+
+
+def wait_for_shop(nodes: list[str]) -> None:
+    deadline = time.monotonic() + ROUND_TIMEOUT_SECONDS
+    while any(request(node, "shop") != "shop" for node in nodes):
+        require(time.monotonic() < deadline, "the site stays down")
+        time.sleep(0.05)
+
+
+def reject_names(
+    server: socket.socket, code: int | None, queries: list[bytes], stop: threading.Event
+) -> None:
+    """Records each query, and responds with the error `code` unless that is `None`."""
+    server.settimeout(0.1)
+    while not stop.is_set():
+        with contextlib.suppress(TimeoutError):
+            query, client = server.recvfrom(1500)
+            queries.append(query)
+            if code is not None:
+                header = struct.pack("!HHHHH", 0x8180 | code, 1, 0, 0, 0)
+                server.sendto(query[:2] + header + query[12 : query.index(0, 12) + 5], client)
+
+
+def build_image(bench: Bench) -> str:
+    """Builds an image with the binary and its libraries, and returns its name."""
     name = f"tidegate-names-{os.getpid()}"
     image = bench.directory / "image"
     image.mkdir()
@@ -103,7 +223,11 @@ def start_project(bench: Bench, is_quiet: bool) -> Project:
     (image / "Dockerfile").write_text('FROM scratch\nCOPY . /\nENTRYPOINT ["/tidegate"]\n')
     output("docker", "build", "--tag", name, image)
     bench.stack.callback(output, "docker", "rmi", name)
+    return name
 
+
+def start_project(bench: Bench, is_quiet: bool) -> Project:
+    name = build_image(bench)
     output(bench.binary, "keys", "generate", "--file", bench.directory / "keys")
     # The address in `dns` keeps the queries for stopped containers inside the container.
     common = {"image": name, "dns": ["127.0.0.1"]}
@@ -200,9 +324,9 @@ def watch(nodes: list[str], change: Callable[[], None]) -> tuple[list[Response],
     return [response for responses in clients.values() for response in responses], changed_at
 
 
-def request(node: str, site: str) -> str | None:
+def request(node: str, site: str, port: int = 8080) -> str | None:
     """Returns the name of the service that responded, if any."""
-    with contextlib.closing(http.client.HTTPConnection(node, 8080, timeout=1)) as connection:
+    with contextlib.closing(http.client.HTTPConnection(node, port, timeout=1)) as connection:
         try:
             connection.request("GET", "/", headers={"Host": site})
             return connection.getresponse().getheader("x-backend")
@@ -265,6 +389,7 @@ if __name__ == "__main__":
     cases = {
         "compose": functools.partial(measure_swaps, False),
         "quiet": functools.partial(measure_swaps, True),
+        "stopped": measure_stops,
         "lookups": measure_lookups,
     }
     main(__doc__, cases, rounds=20)

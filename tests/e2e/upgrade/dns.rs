@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::process::Command;
+use std::time::{Duration, Instant};
 
 use super::{TIMEOUT, UpgradableNode};
 use crate::harness::backend::Backend;
@@ -186,6 +187,57 @@ fn drain_by_address_on_a_single_node_does_not_follow_the_name() {
         node.command(&format!("drain shop:{port} --force")).unwrap();
         let error = node.command(&format!("undrain 127.0.1.2:{port}")).unwrap_err();
         assert!(error.contains(&format!("these host names are: shop:{port}")), "{error}");
+    });
+}
+
+#[test]
+#[ignore = "needs root and dnsmasq: run with cargo test --test e2e -- --ignored"]
+fn container_keeps_its_address_in_an_outage_while_a_pooled_connection_works() {
+    let tools = [Requirement::Tool("dnsmasq", "dnsmasq-base"), Requirement::Tool("ip", "iproute2")];
+    let Some(_permit) = acquire_permit(&[Requirement::Root, tools[0], tools[1]]) else { return };
+    isolated(|| {
+        let directory = temp_dir();
+        let resolv_conf = path_string(&directory.path().join("resolv.conf"));
+        fs::write(&resolv_conf, "nameserver 127.0.0.1\noptions ndots:0 timeout:1 attempts:1\n")
+            .unwrap();
+        run(Command::new("mount").args(["--bind", &resolv_conf, "/etc/resolv.conf"]), TIMEOUT);
+        let dnsmasq = start_docker_dns("shop");
+        let [http1, http2, shop] = [(); 3].map(|()| free_loopback_addr());
+        let keys =
+            format!("protocol: http, connect_retry_for: 0, backends: ['shop:{}']", shop.port());
+        let config = format!(
+            "workers: 1
+rules:
+  - {{ listen: '{http1}', {keys} }}
+  - {{ listen: '{http2}', {keys}, http: {{ backend_protocol: h2 }} }}
+  - listen: '0.0.0.0:{}'
+    protocol: http
+    response_headers: {{ set: {{ X-Backend: shop }} }}
+    routes: [{{ respond: 200 }}]",
+            shop.port()
+        );
+        let node = UpgradableNode::start("n", &config);
+        wait_until("the name resolves", TIMEOUT, || {
+            send_request(http1, "/").and(send_request(http2, "/")).ok()
+        });
+        let serve_for = |seconds| {
+            let end = Instant::now() + Duration::from_secs(seconds);
+            wait_until("the time is up", TIMEOUT, || {
+                for listen in [http1, http2] {
+                    send_request(listen, "/").unwrap();
+                }
+                (Instant::now() > end).then_some(())
+            });
+        };
+        // The next lookup confirms the connections.
+        serve_for(3);
+        drop(dnsmasq);
+        serve_for(7);
+
+        let status = || node.command("status --json").unwrap();
+        wait_until("the unused address expires", TIMEOUT, || {
+            status().contains("receives no traffic").then_some(())
+        });
     });
 }
 

@@ -196,9 +196,8 @@ fn commented_default(section: &str, key: &str, field: &str, plan: &Plan) -> Opti
         ("rules" | "upstreams", "connect_retry_for") => {
             ShownDefault::Derived(Rule::default().connect_retry_for.0.canonical().into())
         }
-        ("rules" | "upstreams", "dns_refresh") => ShownDefault::Derived("auto".into()),
-        ("rules" | "upstreams", "dns_expire_after") => {
-            ShownDefault::Derived(Rule::default().dns_expire_after.0.canonical().into())
+        ("rules" | "upstreams", "dns_refresh" | "dns_expire_after") => {
+            ShownDefault::Derived("auto".into())
         }
         _ => return None,
     };

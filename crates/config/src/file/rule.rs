@@ -48,8 +48,7 @@ rule_and_route! {
         => optional(DURATION);
     inherited dns_refresh: OrAuto<Scalar<Duration>>
         => optional(Kind::OrAuto(&Text(interval)));
-    inherited dns_expire_after: Scalar<Duration> = Scalar(default_pool().dns_expire_after)
-        => optional(DURATION);
+    inherited dns_expire_after: OrAuto<Scalar<Duration>> => optional(Kind::OrAuto(&DURATION));
     rule idle_timeout: Scalar<Duration> = seconds(600) => optional(DURATION);
     inherited backend_connection_limit: Option<BackendConnectionLimit>
         => guard(Shorthand(BackendConnectionLimit::KEYS), "backends have no connection limit");

@@ -27,8 +27,7 @@ section! {
             => rule_key("connect_retry_for");
         dns_refresh: OrAuto<Scalar<Duration>>
             => rule_key("dns_refresh");
-        dns_expire_after: Scalar<Duration> = Rule::default().dns_expire_after
-            => rule_key("dns_expire_after");
+        dns_expire_after: OrAuto<Scalar<Duration>> => rule_key("dns_expire_after");
         backend_connection_limit: Option<BackendConnectionLimit>
             => rule_key("backend_connection_limit");
         backend_queue: BackendQueue => rule_key("backend_queue");

@@ -58,6 +58,7 @@ pub(super) fn combine_answers(v4: DnsAnswer, v6: DnsAnswer, now: Instant) -> Loo
             valid_for: valid_for.max(MIN_TTL),
             // The name has an address, so it exists, and the NXDOMAIN counts as a failed lookup.
             unanswered: failed.map(|(family, _)| family).or(nx_domain),
+            is_container: false,
         }),
         Some((_, error)) => LookupResult::Failed(error),
         None => LookupResult::NotFound { unreachable },
@@ -102,7 +103,12 @@ mod tests {
         let v6 = || address_answer(&["fd00::1"], now, 30);
         let resolved = |addresses: &[&str], secs, unanswered| {
             let valid_for = Duration::from_secs(secs);
-            LookupResult::Found(Resolved { addresses: parse_ips(addresses), valid_for, unanswered })
+            LookupResult::Found(Resolved {
+                addresses: parse_ips(addresses),
+                valid_for,
+                unanswered,
+                is_container: false,
+            })
         };
         let both = resolved(&["10.0.0.1", "10.0.0.2", "fd00::1"], 30, None);
         assert_eq!(combine_answers(v4(), v6(), now), both);
@@ -135,7 +141,8 @@ mod tests {
         let known = parse_ips(&["10.0.0.1", "10.0.0.2", "fd00::1"]);
         let merged = |addresses: &[&str], unanswered| {
             let valid_for = MIN_TTL;
-            Resolved { addresses: parse_ips(addresses), valid_for, unanswered }.with_known(&known)
+            Resolved { addresses: parse_ips(addresses), valid_for, unanswered, is_container: false }
+                .with_known(&known)
         };
         assert_eq!(merged(&["fd00::2"], None), parse_ips(&["fd00::2"]));
         let expected = parse_ips(&["10.0.0.1", "10.0.0.2", "fd00::2"]);

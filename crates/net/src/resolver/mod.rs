@@ -30,7 +30,7 @@ use self::families::HostConnectivity;
 use self::hosts::HostsIndex;
 pub use self::interfaces::{InterfaceAddress, addresses as interface_addresses, list_interfaces};
 use self::name_servers::NameServers;
-use self::search::Search;
+use self::search::{Search, is_container_name};
 use self::settings::Settings;
 pub use self::srv::{SrvAnswer, SrvError, SrvRecord};
 use tidegate_base::common::{Host, time};
@@ -118,6 +118,8 @@ pub struct Resolved {
     /// The address family whose lookup failed, if any. Keep using its earlier addresses; see
     /// [`Resolved::with_known`].
     pub unanswered: Option<Family>,
+    /// DNS has resolved the name in the way that Docker and Podman resolve container names.
+    pub is_container: bool,
 }
 
 impl Resolved {
@@ -218,7 +220,12 @@ impl Resolver {
         let name = match host {
             Host::Ip(ip) => {
                 let (addresses, valid_for) = (vec![*ip], Duration::MAX);
-                return Ok(Resolved { addresses, valid_for, unanswered: None });
+                return Ok(Resolved {
+                    addresses,
+                    valid_for,
+                    unanswered: None,
+                    is_container: false,
+                });
             }
             Host::Name(name) => name,
         };
@@ -229,7 +236,7 @@ impl Resolver {
         hosts_addresses.retain(|ip| families.can_reach(*ip));
         if !hosts_addresses.is_empty() {
             let (addresses, valid_for) = (sort_and_dedup(hosts_addresses), HOSTS_TTL);
-            return Ok(Resolved { addresses, valid_for, unanswered: None });
+            return Ok(Resolved { addresses, valid_for, unanswered: None, is_container: false });
         }
         let servers = self.name_servers()?;
         let (mut any_unreachable, mut is_denied) = (false, true);
@@ -244,7 +251,10 @@ impl Resolver {
             );
             is_denied &= ![&v4, &v6].contains(&&DnsAnswer::FallbackNxDomain);
             match combine_answers(v4, v6, time::now()) {
-                LookupResult::Found(resolved) => return Ok(resolved),
+                LookupResult::Found(resolved) => {
+                    let is_container = is_container_name(name, &candidate);
+                    return Ok(Resolved { is_container, ..resolved });
+                }
                 LookupResult::NotFound { unreachable } => any_unreachable |= unreachable,
                 LookupResult::Failed(failure) => search.record_failure(&candidate, failure),
             }
@@ -261,6 +271,13 @@ impl Resolver {
             return Err(lookup_error(error.to_owned()).into());
         }
         Err(LookupFailure { error: ResolveError::NoAddress(Arc::clone(name)), is_denied })
+    }
+
+    /// Predicts [`Resolved::is_container`] from the first query that a lookup of `name` sends.
+    pub fn may_be_container(&self, name: &str) -> bool {
+        let Ok(servers) = self.name_servers() else { return false };
+        let candidates = servers.settings.candidate_names(name);
+        candidates.first().is_some_and(|candidate| is_container_name(name, candidate))
     }
 
     /// Whether `/etc/hosts` lists `name`.

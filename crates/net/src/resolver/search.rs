@@ -51,3 +51,10 @@ impl Search {
         self.first_error
     }
 }
+
+/// Whether `candidate` is the form in which a container runtime knows `name`. Docker resolves the bare
+/// label, and Podman also resolves it in a search domain of its own.
+pub(super) fn is_container_name(name: &str, candidate: &Name) -> bool {
+    let is_bare = candidate.iter().count() == 1;
+    !name.contains('.') && (is_bare || candidate.base_name().to_ascii() == "dns.podman.")
+}

@@ -26,8 +26,10 @@ pub const DEFAULT_CONNECT_ATTEMPTS: u32 = 3;
 /// The default [`PoolPlan::switch_timeout`]. Without a limit, a stream could write to the former
 /// active backend forever.
 pub const DEFAULT_SWITCH_TIMEOUT: Duration = Duration::from_secs(30);
-/// The default [`PoolPlan::dns_expire_after`], which is HAProxy's default for `hold nx`.
-const DEFAULT_DNS_EXPIRE_AFTER: Duration = Duration::from_secs(30);
+/// The default [`PoolPlan::denied_name_expiry`], which is HAProxy's default for `hold nx`.
+const DENIED_NAME_EXPIRY: Duration = Duration::from_secs(30);
+/// The default [`PoolPlan::container_expiry`]. It allows for one failed lookup and its retry.
+const CONTAINER_EXPIRY: Duration = Duration::from_secs(3);
 /// The default [`PoolPlan::hold_abandoned_for`] under an adaptive limit.
 const ADAPTIVE_ABANDONED_HOLD: Duration = Duration::from_secs(30);
 
@@ -95,9 +97,9 @@ pub struct PoolPlan {
     pub failover: FailoverPlan,
     /// The longest time between the lookups of a name. With `None`, it depends on the name.
     pub dns_refresh: Option<Duration>,
-    /// How long a name keeps its addresses while the name servers deny that it exists. Zero keeps
-    /// them indefinitely, even if another name acquires them.
-    pub dns_expire_after: Duration,
+    /// How long a name that no longer resolves keeps its addresses. With `None`, it depends on the
+    /// name. Zero keeps them indefinitely, even if another name acquires them.
+    pub dns_expire_after: Option<Duration>,
     /// Maximum number of concurrent connections per backend.
     pub connection_limit: Option<NonZeroU32>,
     /// Limit the requests to an overloaded backend. Any connection limit is then a ceiling.
@@ -127,6 +129,18 @@ pub struct PoolPlan {
 }
 
 impl PoolPlan {
+    /// How long a name keeps its addresses while the name servers deny that it exists. Zero means
+    /// no limit.
+    pub(super) fn denied_name_expiry(&self) -> Duration {
+        self.dns_expire_after.unwrap_or(DENIED_NAME_EXPIRY)
+    }
+
+    /// How long a container name keeps an address that nothing confirms. `None` means no limit.
+    pub(super) fn container_expiry(&self) -> Option<Duration> {
+        let expiry = self.dns_expire_after.unwrap_or(CONTAINER_EXPIRY);
+        (!expiry.is_zero()).then_some(expiry)
+    }
+
     /// A plan with default settings and no backends.
     pub fn new(rule: impl Into<RuleName>) -> Self {
         PoolPlan {
@@ -159,7 +173,7 @@ impl PoolPlan {
             connect_attempts: DEFAULT_CONNECT_ATTEMPTS,
             failover: FailoverPlan::default(),
             dns_refresh: None,
-            dns_expire_after: DEFAULT_DNS_EXPIRE_AFTER,
+            dns_expire_after: None,
             connection_limit: None,
             adaptive: false,
             hold_abandoned_for: None,

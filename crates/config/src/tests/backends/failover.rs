@@ -23,14 +23,17 @@ fn written_default_changes_the_digest_only_if_it_has_another_effect() {
         ("outlier: { failures: 5 }", FailoverPlan { has_default_ejection: false, ..NODE }),
         ("outlier: { eject_for: 10s }", NODE),
         ("panic_threshold: 0%", FailoverPlan { fails_open: false, ..NODE }),
-        ("connect_retry_for: 3s\ndns_expire_after: 30s", NODE),
+        ("connect_retry_for: 3s", NODE),
     ] {
         assert_eq!(failover_plans(&rule(keys)), [expected], "{keys}");
         assert_eq!(digest(keys) == digest(""), expected == NODE, "{keys}");
     }
-    for keys in
-        ["connect_retry_for: 0", "dns_expire_after: 0", "health_check: { fast_interval: 3s }"]
-    {
+    for keys in [
+        "connect_retry_for: 0",
+        "dns_expire_after: 0",
+        "dns_expire_after: 30s",
+        "health_check: { fast_interval: 3s }",
+    ] {
         assert_ne!(digest(keys), digest(""), "{keys}");
     }
 }
@@ -41,6 +44,7 @@ fn auto_is_the_same_as_an_omitted_key() {
         ("connect_attempts: auto", ""),
         ("panic_threshold: Auto", ""),
         ("dns_refresh: auto", ""),
+        ("dns_expire_after: auto", ""),
         ("outlier: { failures: auto }", ""),
         ("health_check: { type: http, timeout: auto }", "health_check: { type: http }"),
         ("health_check: { timeout: auto }", ""),

@@ -136,7 +136,7 @@ fn forward_plan(
             ..FailoverPlan::NODE
         },
         dns_refresh: context.rule.dns_refresh.value().map(|time| time.0),
-        dns_expire_after: context.rule.dns_expire_after.0,
+        dns_expire_after: context.rule.dns_expire_after.value().map(|time| time.0),
         ..PoolPlan::new(rule)
     };
     Some(ForwardPlan {

@@ -44,7 +44,7 @@ pub(in crate::validate) fn apply(settings: &InheritedSettings<'_>, pool: &mut Po
     if let Some(refresh) = settings.dns_refresh {
         pool.dns_refresh = refresh.value().map(|time| time.0);
     }
-    if let Some(time) = settings.dns_expire_after {
-        pool.dns_expire_after = time.0;
+    if let Some(expiry) = settings.dns_expire_after {
+        pool.dns_expire_after = expiry.value().map(|time| time.0);
     }
 }

@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
+use std::time::Instant;
 
 use tidegate_base::common::memory::MemoryAccount;
 use tidegate_base::common::time;
@@ -40,6 +41,11 @@ pub struct ClientStream {
 }
 
 impl ClientStream {
+    /// When the stream's connection was opened.
+    pub fn opened_at(&self) -> Instant {
+        self.slot.usage.opened_at
+    }
+
     pub(super) fn new(io: StreamIo<Client>, slot: StreamSlot) -> Self {
         ClientStream {
             io,

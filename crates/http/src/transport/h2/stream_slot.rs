@@ -5,7 +5,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::time::Instant;
 
+use tidegate_base::common::time;
 use tokio::sync::oneshot;
 
 /// The client that a stream belongs to. Streams with different keys never share a connection.
@@ -33,6 +35,7 @@ pub trait StreamObserver: fmt::Debug + Send + Sync {
 #[derive(Debug)]
 pub(super) struct Usage {
     pub(super) scheme: &'static str,
+    pub(super) opened_at: Instant,
     pub(super) carries_grpc: Arc<AtomicBool>,
     /// Streams that we reset before their end. Each later response offsets one.
     pub(super) cancellations: AtomicUsize,
@@ -63,6 +66,7 @@ impl Usage {
     ) -> Self {
         Usage {
             scheme,
+            opened_at: time::now(),
             carries_grpc,
             cancellations: AtomicUsize::new(0),
             streams: AtomicUsize::new(0),

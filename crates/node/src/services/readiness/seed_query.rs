@@ -163,6 +163,7 @@ mod tests {
             addresses: ips.iter().map(|ip| ip.parse().unwrap()).collect(),
             valid_for: Duration::MAX,
             unanswered: None,
+            is_container: false,
         });
         let mut seeds = SeedList::default();
         local.add_seed(&mut seeds, &"lb.test:9".parse().unwrap(), lookup);

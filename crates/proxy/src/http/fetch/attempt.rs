@@ -134,6 +134,7 @@ impl<C: Caller> Fetch<'_, C> {
         if let Some(sent_at) = connection.timed_since {
             self.pool.record_response(self.caller.ticket(), sent_at, received_at);
         }
+        attempt.lease.report_working_connection(connection.opened_at, connection.connected_at);
 
         let timing = ResponseTiming {
             status,

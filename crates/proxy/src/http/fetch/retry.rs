@@ -36,6 +36,7 @@ impl<C: Caller> Fetch<'_, C> {
             stream,
             lease,
             reused,
+            opened_at,
             acquired_at: connected_at,
             connect_time: connect,
             ..
@@ -53,6 +54,7 @@ impl<C: Caller> Fetch<'_, C> {
             backend: stream,
             lease,
             is_reused: reused,
+            opened_at,
             is_repeatable: self.caller.request().is_repeatable,
             has_response: false,
             must_close: false,

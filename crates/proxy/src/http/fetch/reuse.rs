@@ -105,7 +105,8 @@ impl<C: Caller> Fetch<'_, C> {
     #[inline(always)]
     fn release_connection(&self, connection: BackendConnection, reuse: ReuseInfo, now: Instant) {
         let request = self.caller.request();
-        let BackendConnection { mut backend, lease, upload, must_close, .. } = connection;
+        let BackendConnection { mut backend, lease, upload, must_close, opened_at, .. } =
+            connection;
         let connections = request.connections;
         let may_keep =
             upload.is_complete && (connections.private_scope.is_some() || connections.may_reuse);
@@ -121,7 +122,7 @@ impl<C: Caller> Fetch<'_, C> {
             if self.pool.plan().send_proxy.is_none() {
                 request.worker.http.lock().connections.idle.put(
                     lease,
-                    stream,
+                    (stream, opened_at),
                     now,
                     reuse.idle_seconds,
                     self.caller.idle_quota(),

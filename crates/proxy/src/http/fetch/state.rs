@@ -86,6 +86,8 @@ pub(super) struct BackendConnection {
     pub(super) backend: MessageStream,
     pub(super) lease: Lease,
     pub(super) is_reused: bool,
+    /// The connection was opened no later than this.
+    pub(super) opened_at: Instant,
     /// The request could be sent twice when this attempt started.
     pub(super) is_repeatable: bool,
     /// The response has arrived and is unread.

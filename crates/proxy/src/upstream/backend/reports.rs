@@ -66,6 +66,19 @@ impl Lease {
         self.evaluate_request(started_at, response)
     }
 
+    /// Reports a response to a request that was sent at `sent_at`, on a connection that was opened at
+    /// `opened_at`. A connection cannot pass to another container. If it reached the right container
+    /// when it was opened, the address therefore still belonged to that container at `sent_at`.
+    #[inline]
+    pub(crate) fn report_working_connection(&self, opened_at: Instant, sent_at: Instant) {
+        let counters = self.counters();
+        if let Some(confirmed_at) = counters.activity.owner_confirmed_at()
+            && counters.age(opened_at) < confirmed_at
+        {
+            counters.activity.confirm_owner(counters.age(sent_at));
+        }
+    }
+
     /// Whether a timeout of a request that began at `started_at` only means overload.
     pub(crate) fn is_merely_busy(&self, started_at: Instant) -> bool {
         self.0.is_merely_busy(started_at)

@@ -62,6 +62,7 @@ struct IdleBackend {
 #[derive(Debug)]
 struct IdleConnection {
     stream: IdleStream,
+    opened_at: Instant,
     expires_at: Instant,
     _permit: Option<IdlePermit>,
 }
@@ -84,7 +85,8 @@ impl IdleConnections {
     }
 
     /// Takes the most recently used connection to the backend of `lease` that is open and has no
-    /// unread data. Unsolicited bytes would be mistaken for the next response.
+    /// unread data. Unsolicited bytes would be mistaken for the next response. Also returns the time
+    /// at which it was opened.
     ///
     /// The runtime's readiness state is as recent as the event that delivered the request, which is
     /// usually enough. `use_syscall` queries the kernel to be sure, for a request that cannot be
@@ -94,7 +96,7 @@ impl IdleConnections {
         lease: &Lease,
         now: Instant,
         use_syscall: bool,
-    ) -> Option<MaybeTlsStream> {
+    ) -> Option<(MaybeTlsStream, Instant)> {
         let idle = self.by_backend.get_mut(&backend_key(lease.backend()))?;
         let counters = &idle.backend.counters;
         if use_syscall && counters.activity.claim_replacement(counters.age(now)) {
@@ -102,13 +104,15 @@ impl IdleConnections {
             self.total -= usize::from(idle.connections.pop().is_some());
             return None;
         }
-        while let Some(IdleConnection { stream, expires_at, .. }) = idle.connections.pop() {
+        while let Some(IdleConnection { stream, opened_at, expires_at, .. }) =
+            idle.connections.pop()
+        {
             self.total -= 1;
             if now < expires_at
                 && let Some(mut stream) = stream.take(counters)
             {
                 if stream.is_reusable(use_syscall) {
-                    return Some(stream);
+                    return Some((stream, opened_at));
                 }
                 counters.activity.record_early_close(counters.age(now));
             }
@@ -126,7 +130,7 @@ impl IdleConnections {
     pub(crate) fn put(
         &mut self,
         lease: Lease,
-        stream: MaybeTlsStream,
+        (stream, opened_at): (MaybeTlsStream, Instant),
         now: Instant,
         keep_alive_secs: u8,
         quota: Option<&Arc<IdleQuota>>,
@@ -146,7 +150,7 @@ impl IdleConnections {
         }
         let stream = IdleStream::new(stream, backend);
         let expires_at = now + self.limits.timeout.min(Duration::from_secs(keep_alive_secs.into()));
-        idle.connections.push(IdleConnection { stream, expires_at, _permit: permit });
+        idle.connections.push(IdleConnection { stream, opened_at, expires_at, _permit: permit });
         self.total += 1;
         // Release the slot last, because the next request may look for this very connection.
         drop(lease);

@@ -61,6 +61,8 @@ pub(crate) enum ConnectionLookup {
         stream: MessageStream,
         /// The connection has served requests before.
         reused: bool,
+        /// The connection was opened no later than this.
+        opened_at: Instant,
     },
     /// HTTP/2 connections on which the request can wait for a stream.
     Shared(Arc<SharedBackend>, ClientKey),
@@ -111,7 +113,9 @@ impl WorkerConnections {
         fallback: ConnectionLookup,
     ) -> ConnectionLookup {
         match self.idle.take(lease, now, requirements.non_retryable) {
-            Some(stream) => ConnectionLookup::Ready { stream: stream.into(), reused: true },
+            Some((stream, opened_at)) => {
+                ConnectionLookup::Ready { stream: stream.into(), reused: true, opened_at }
+            }
             None => fallback,
         }
     }
@@ -149,8 +153,9 @@ impl WorkerConnections {
         }
         match free_stream {
             Some((stream, reused)) => {
+                let opened_at = stream.opened_at();
                 let stream: Box<dyn SharedStream> = stream;
-                ConnectionLookup::Ready { stream: stream.into(), reused }
+                ConnectionLookup::Ready { stream: stream.into(), reused, opened_at }
             }
             None => ConnectionLookup::Shared(Arc::clone(shared), requirements.client),
         }
@@ -182,7 +187,7 @@ impl PrivateScope {
             protocol => protocol == BackendProtocol::Http2,
         };
         match self.take(lease, now, wants_http2) {
-            Some(stream) => ConnectionLookup::Ready { stream, reused: true },
+            Some(stream) => ConnectionLookup::Ready { stream, reused: true, opened_at: now },
             None if wants_http2 => ConnectionLookup::NeedsNewPrivate(Box::new(self.clone())),
             None => ConnectionLookup::NeedsNewHttp1,
         }

@@ -48,6 +48,8 @@ pub(crate) struct AcquiredConnection {
     pub(crate) lease: Lease,
     /// The connection has served requests before.
     pub(crate) reused: bool,
+    /// The connection was opened no later than this.
+    pub(crate) opened_at: Instant,
     /// Number of backends tried, including this one.
     pub(crate) attempts: u32,
     /// Time spent connecting, failed attempts included.
@@ -79,13 +81,14 @@ impl Pool {
             return Err(None);
         };
         if let Some(lease) = selection.try_next()
-            && let ConnectionLookup::Ready { stream, reused } = find(&lease, started_at)
+            && let ConnectionLookup::Ready { stream, reused, opened_at } = find(&lease, started_at)
         {
             let (attempts, connect_time) = (1, Duration::ZERO);
             return Ok(AcquiredConnection {
                 stream,
                 lease,
                 reused,
+                opened_at,
                 attempts,
                 connect_time,
                 acquired_at: started_at,
@@ -117,22 +120,28 @@ impl Pool {
             let preamble = Preamble { header, first: &[] };
             // Adding the known elapsed time is cheaper than reading the clock.
             let take_idle = |lease: &Lease, elapsed| match find(lease, started_at + elapsed) {
-                ConnectionLookup::Ready { stream, .. } => Some(stream),
+                ConnectionLookup::Ready { stream, opened_at, .. } => Some((stream, opened_at)),
                 _ => None,
             };
             let connected =
                 self.connect_to_any(&mut selection, preamble.into(), deadline, take_idle).await;
             connected.map(|(lease, source, connect_time)| match source {
-                ConnectionSource::Idle(stream) => (lease, stream, true, connect_time),
-                ConnectionSource::New(connection) => {
-                    (lease, MaybeTlsStream::from(connection).into(), false, connect_time)
+                ConnectionSource::Idle((stream, opened_at)) => {
+                    (lease, stream, true, opened_at, connect_time)
                 }
+                ConnectionSource::New(connection) => (
+                    lease,
+                    MaybeTlsStream::from(connection).into(),
+                    false,
+                    time::now(),
+                    connect_time,
+                ),
             })
         } else {
             self.acquire_stream(&mut selection, header, deadline, find).await
         };
         unreachable.extend_from_slice(selection.failed_backends());
-        let (lease, stream, reused, connect_time) = connected?;
+        let (lease, stream, reused, opened_at, connect_time) = connected?;
         selection.report_connected();
         let (attempts, acquired_at) =
             (selection.failure_count() + 1, started_at + selection.queue_time() + connect_time);
@@ -140,6 +149,7 @@ impl Pool {
             stream,
             lease,
             reused,
+            opened_at,
             attempts,
             connect_time,
             acquired_at,

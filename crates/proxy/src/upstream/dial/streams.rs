@@ -14,14 +14,14 @@ use crate::upstream::plan::BackendProtocol;
 use crate::upstream::pool::Pool;
 use crate::upstream::selection::{Selection, WaitingDialError};
 
-/// The lease, the stream, whether its connection was reused, and the time spent connecting.
-pub(super) type AcquiredStream = (Lease, MessageStream, bool, Duration);
+/// The lease, the stream, whether its connection was reused, when that connection was opened, and the
+/// time spent connecting.
+pub(super) type AcquiredStream = (Lease, MessageStream, bool, Instant, Duration);
 
 impl Pool {
     /// Tries the backends of `selection` until one provides an HTTP/2 stream or an HTTP/1.1
     /// connection. `find` looks for an existing connection, and a new one starts with the PROXY
-    /// `header`. Returns the backend slot, the stream, whether its connection was reused, and the
-    /// time spent connecting.
+    /// `header`.
     pub(super) async fn acquire_stream(
         self: &Arc<Self>,
         selection: &mut Selection<'_>,
@@ -34,8 +34,8 @@ impl Pool {
             let lease = selection.next_attempt().await?;
             let (started_at, deadline) = (time::now(), selection.extend_deadline(deadline));
             let grant = match find(&lease, started_at) {
-                ConnectionLookup::Ready { stream, reused } => {
-                    return Ok((lease, stream, reused, connect_time));
+                ConnectionLookup::Ready { stream, reused, opened_at } => {
+                    return Ok((lease, stream, reused, opened_at, connect_time));
                 }
                 ConnectionLookup::Shared(shared, client) => {
                     match shared.wait_for_stream(client, deadline).await {
@@ -62,11 +62,12 @@ impl Pool {
             connect_time += time::now().saturating_duration_since(started_at);
             match grant {
                 Ok(StreamGrant::Stream(stream, reused)) => {
+                    let opened_at = stream.opened_at();
                     let stream: Box<dyn SharedStream> = stream;
-                    return Ok((lease, stream.into(), reused, connect_time));
+                    return Ok((lease, stream.into(), reused, opened_at, connect_time));
                 }
                 Ok(StreamGrant::Http1(stream)) => {
-                    return Ok((lease, stream.into(), false, connect_time));
+                    return Ok((lease, stream.into(), false, time::now(), connect_time));
                 }
                 // Not reached, because this grant was replaced by a dedicated connection above.
                 Ok(StreamGrant::NeedsNew) => return Err(DialError::Deadline.into()),

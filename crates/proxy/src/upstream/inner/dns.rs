@@ -3,14 +3,16 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tidegate_base::common::{Endpoint, spawn_supervised, time};
 use tidegate_net::resolver::SrvRecord;
+use tokio::time::timeout_at;
 
 use super::{LOG_TARGET, PoolInner};
-use crate::upstream::plan::BackendPlan;
-use crate::upstream::sources::dns::{Failure, Reassigned, Records, Subscriber, Subscription};
+use crate::upstream::sources::dns::{
+    Failure, Reassigned, Records, Subscriber, Subscription, Update,
+};
 use crate::upstream::sources::lists::{Source, Sources};
 use crate::upstream::state::{AbortOnDropTask, LookupTask};
 
@@ -32,22 +34,40 @@ pub(super) fn start(pool: Arc<PoolInner>, name: &Endpoint, sources: &Sources) ->
 }
 
 async fn run(pool: Arc<PoolInner>, name: Endpoint, mut subscription: Subscription) {
-    let (keeps_addresses, none) = (pool.plan.dns_expire_after.is_zero(), Reassigned::new());
-    while let Some(update) = subscription.next().await {
-        let reassigned = if keeps_addresses { &none } else { &update.reassigned };
-        pool.remove_reassigned(&name, reassigned);
-        match &update.result {
-            Ok(records) => {
-                let mut records = records.clone();
-                records.retain(|ip| !reassigned.contains_key(ip));
-                pool.apply_records(&name, records);
+    let mut next = subscription.next().await;
+    while let Some(update) = next {
+        next = match pool.apply_update(&name, &update) {
+            // An address expires on time, even if no further lookup ends until then.
+            Some(expires_at) => {
+                timeout_at(expires_at.into(), subscription.next()).await.unwrap_or(Some(update))
             }
-            Err(failure) => pool.apply_failure(&name, failure, reassigned),
-        }
+            None => subscription.next().await,
+        };
     }
 }
 
 impl PoolInner {
+    /// Applies the state of `name`. Returns the time at which it must be applied again, if any.
+    fn apply_update(self: &Arc<Self>, name: &Endpoint, update: &Update) -> Option<Instant> {
+        let keeps_addresses = self.plan.dns_expire_after == Some(Duration::ZERO);
+        let none = Reassigned::new();
+        let reassigned = if keeps_addresses { &none } else { &update.reassigned };
+        self.remove_reassigned(name, reassigned);
+        match &update.result {
+            Ok(records) => {
+                let mut records = records.clone();
+                records.retain(|ip| !reassigned.contains_key(ip));
+                self.apply_records(name, records);
+                self.confirm_containers(name, update.since);
+                None
+            }
+            Err(failure) => {
+                self.apply_failure(name, failure, reassigned);
+                self.expire_containers(name, update.since, time::now())
+            }
+        }
+    }
+
     /// Removes the kept addresses of `name` that now belong to other names.
     fn remove_reassigned(self: &Arc<Self>, name: &Endpoint, reassigned: &Reassigned) {
         if reassigned.is_empty() {
@@ -81,8 +101,9 @@ impl PoolInner {
             let rule = &self.plan.rule;
             tracing::info!(target: LOG_TARGET, %rule, %name, ?addresses, "backend name resolved");
         }
-        let backends = addresses.into_iter().map(BackendPlan::new).collect();
-        self.update(Source::Lookup(name.clone()), backends);
+        self.apply_report(&Source::Lookup(name.clone()), |sources| {
+            sources.set_addresses(name, &addresses, records.is_container)
+        });
     }
 
     /// Keeps the previous records, but only for a while if the name no longer exists.
@@ -93,7 +114,7 @@ impl PoolInner {
         reassigned: &Reassigned,
     ) {
         let (rule, source) = (&self.plan.rule, Source::Lookup(name.clone()));
-        let (is_denied, expire_after) = (failure.is_denied, self.plan.dns_expire_after);
+        let (is_denied, expire_after) = (failure.is_denied, self.plan.denied_name_expiry());
         let remaining =
             self.state.lock().sources.hold_records(name, is_denied, expire_after, time::now());
         if remaining == Some(Duration::ZERO) {

@@ -40,6 +40,7 @@ use super::waiting::waiting_room::WaitingRoom;
 mod backends;
 mod checks;
 mod circuits;
+mod containers;
 mod dns;
 mod ejections;
 mod fast_checks;

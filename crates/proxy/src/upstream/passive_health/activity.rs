@@ -32,6 +32,8 @@ pub(in crate::upstream) struct Activity {
     /// When the backend was last found to have closed an idle connection without notice.
     last_early_close: Mark,
     next_replacement: Mark,
+    /// When the address was last known to belong to its container. Other backends leave it unset.
+    owner_confirmed: Mark,
 }
 
 impl Activity {
@@ -121,6 +123,19 @@ impl Activity {
             self.next_replacement.set(age + REPLACEMENT_SPACING);
         }
         is_due
+    }
+
+    /// Records that the address still belonged to its container at `age`.
+    pub(in crate::upstream) fn confirm_owner(&self, age: Duration) {
+        let encoded = Mark::encode(age);
+        if self.owner_confirmed.0.load(Relaxed) < encoded {
+            self.owner_confirmed.0.fetch_max(encoded, Relaxed);
+        }
+    }
+
+    #[inline]
+    pub(in crate::upstream) fn owner_confirmed_at(&self) -> Option<Duration> {
+        self.owner_confirmed.get()
     }
 
     #[inline]

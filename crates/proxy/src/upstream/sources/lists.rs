@@ -65,6 +65,8 @@ struct Report {
     instances: Arc<[Instance]>,
     /// See [`ServiceState::is_unlisted`].
     is_unlisted: bool,
+    /// See [`Records::is_container`].
+    is_container: bool,
     /// The start of an unbroken series of lookups that denied the name's records.
     denied_since: Option<Instant>,
     /// The error of the last refresh. The list is then the last successful result.
@@ -75,6 +77,23 @@ impl Sources {
     /// Replaces the list of `source` and clears its error. Returns whether anything changed.
     pub(in crate::upstream) fn set(&mut self, source: Source, backends: Vec<BackendPlan>) -> bool {
         self.replace(source, Report { backends, ..Report::default() })
+    }
+
+    /// Replaces the addresses of the host name `name`. Returns whether anything changed.
+    pub(in crate::upstream) fn set_addresses(
+        &mut self,
+        name: &Endpoint,
+        addresses: &[SocketAddr],
+        is_container: bool,
+    ) -> bool {
+        let backends = addresses.iter().copied().map(BackendPlan::new).collect();
+        let report = Report { backends, is_container, ..Report::default() };
+        self.replace(Source::Lookup(name.clone()), report)
+    }
+
+    /// Whether the addresses of the host name `name` are those of containers.
+    pub(in crate::upstream) fn is_container(&self, name: &Endpoint) -> bool {
+        self.lookup(name).is_some_and(|report| report.is_container)
     }
 
     /// Replaces the records of the SRV name `name`. Returns whether anything changed.
@@ -133,7 +152,11 @@ impl Sources {
     /// The last known records of the host name or SRV name `name`.
     pub(in crate::upstream) fn records(&self, name: &Endpoint) -> Records {
         let addresses = self.addresses(name).iter().map(SocketAddr::ip).collect();
-        Records { addresses, srv: self.srv_records(name).to_vec() }
+        Records {
+            addresses,
+            srv: self.srv_records(name).to_vec(),
+            is_container: self.is_container(name),
+        }
     }
 
     /// Keeps only the addresses of `name` for which `is_kept` returns true. The name's error and the

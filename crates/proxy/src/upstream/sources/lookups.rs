@@ -6,12 +6,13 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
-use tidegate_base::common::{Endpoint, time};
+use tidegate_base::common::{Endpoint, Host, time};
+use tidegate_net::Resolver;
 use tidegate_net::resolver::SrvRecord;
 
 use super::discovery::{Instance, ServiceState};
-use super::lists::{Source, Sources};
-use crate::upstream::plan::BackendPlan;
+use super::lists::Sources;
+use crate::upstream::plan::PoolPlan;
 
 /// The last successful lookup of each backend name. Other versions read the serialized form.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -24,6 +25,9 @@ struct Lookup {
     srv_targets: Vec<SrvTarget>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     instances: Vec<Instance>,
+    /// Version 0.7.0 does not send this.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    is_container: Option<bool>,
     /// When a pool of this process last used the addresses.
     #[serde(skip)]
     exported_at: Option<Instant>,
@@ -46,6 +50,7 @@ impl Lookups {
                 addresses: sources.addresses(&name),
                 srv_targets: sources.srv_records(&name).iter().map(Into::into).collect(),
                 instances: sources.instances(&name).to_vec(),
+                is_container: Some(sources.is_container(&name)),
                 exported_at: Some(time::now()),
             };
             if !lookup.addresses.is_empty()
@@ -63,7 +68,13 @@ impl Lookups {
     }
 
     /// Gives each name in `sources` that has not been looked up yet its inherited result.
-    pub(in crate::upstream) fn fill(&self, sources: &mut Sources) {
+    pub(in crate::upstream) fn fill(
+        &self,
+        sources: &mut Sources,
+        plan: &PoolPlan,
+        resolver: &Resolver,
+        now: Instant,
+    ) {
         if self.0.is_empty() {
             return;
         }
@@ -76,11 +87,23 @@ impl Lookups {
             } else if name.service().is_some() {
                 let instances = Some(lookup.instances.as_slice().into());
                 sources.set_service(&name, ServiceState { instances, ..ServiceState::default() });
-            } else {
-                let backends = lookup.addresses.iter().copied().map(BackendPlan::new);
-                sources.set(Source::Lookup(name), backends.collect());
+            } else if let Host::Name(host) = &name.host {
+                let is_container =
+                    lookup.is_container.unwrap_or_else(|| resolver.may_be_container(host));
+                // A rollback can restore a name whose container stopped long ago.
+                if is_container && lookup.is_outdated(plan, now) {
+                    continue;
+                }
+                sources.set_addresses(&name, &lookup.addresses, is_container);
             }
         }
+    }
+}
+
+impl Lookup {
+    /// Whether the addresses have been out of use for longer than a container name keeps them.
+    fn is_outdated(&self, plan: &PoolPlan, now: Instant) -> bool {
+        self.exported_at.zip(plan.container_expiry()).is_some_and(|(at, expiry)| now >= at + expiry)
     }
 }
 

@@ -154,8 +154,8 @@ async fn denied_name_loses_its_addresses_unless_expiry_is_off() {
     let name_server = FakeNameServer::default();
     name_server.set(&["127.0.0.1"]);
     let deps = PoolDeps { resolver: Resolver::with_nameserver(name_server.serve()), ..deps() };
-    let [expiring, keeping] = [Duration::from_millis(1), Duration::ZERO].map(|dns_expire_after| {
-        let mut plan = PoolPlan { dns_expire_after, ..plan_with_host_name(80) };
+    let [expiring, keeping] = [Duration::from_millis(1), Duration::ZERO].map(|expiry| {
+        let mut plan = PoolPlan { dns_expire_after: Some(expiry), ..plan_with_host_name(80) };
         plan.check.kind = None;
         Pool::start(plan, deps.clone(), None, 1)
     });

@@ -35,14 +35,14 @@ impl Worker {
         }
         let local_addrs = connections.iter().map(|(_, stream)| local_addr(stream)).collect();
         for (lease, stream) in connections {
-            self.idle.put(lease, stream, time::now(), u8::MAX, None);
+            self.idle.put(lease, (stream, time::now()), time::now(), u8::MAX, None);
         }
         local_addrs
     }
 
     fn take(&mut self, now: Instant) -> Option<(Lease, MaybeTlsStream)> {
         let lease = self.pool.try_lease(client(), None)?;
-        self.idle.take(&lease, now, true).map(|stream| (lease, stream))
+        self.idle.take(&lease, now, true).map(|(stream, _)| (lease, stream))
     }
 }
 
@@ -93,7 +93,7 @@ async fn closed_connection_or_one_with_unread_data_is_not_reused() {
         stream.socket().readable().await.unwrap();
     }
     for (lease, stream) in connections {
-        worker.idle.put(lease, stream, time::now(), u8::MAX, None);
+        worker.idle.put(lease, (stream, time::now()), time::now(), u8::MAX, None);
     }
     assert_eq!(local_addr(&worker.take(time::now()).unwrap().1), local_addrs[0]);
     assert_eq!(worker.idle.len(), 0);
@@ -107,7 +107,7 @@ async fn quota_limits_the_idle_connections_of_all_workers() {
     quota.set_max(1);
     for worker in &mut workers {
         let (lease, stream) = worker.connect().await;
-        worker.idle.put(lease, stream, time::now(), u8::MAX, Some(&quota));
+        worker.idle.put(lease, (stream, time::now()), time::now(), u8::MAX, Some(&quota));
     }
     assert_eq!(workers.each_ref().map(|worker| worker.idle.len()), [1, 0]);
     drop(workers[0].take(time::now()));
@@ -123,7 +123,7 @@ async fn idle_time_is_limited_by_backend_keep_alive() {
         [(0, 0, false), (2, 1, true), (2, 2, false), (90, 3, true), (90, 4, false)]
     {
         let ((lease, stream), now) = (worker.connect().await, time::now());
-        worker.idle.put(lease, stream, now, keep_alive_secs, None);
+        worker.idle.put(lease, (stream, time::now()), now, keep_alive_secs, None);
         let taken = worker.take(now + Duration::from_secs(idle_secs));
         assert_eq!(taken.is_some(), reused, "{keep_alive_secs} {idle_secs}");
     }
@@ -174,7 +174,7 @@ async fn unused_backend_keeps_no_idle_connections() {
     worker.idle.prune(time::now());
     assert_eq!(worker.idle.len(), 2, "ejected");
     let connection = (lease, worker.connect().await.1);
-    worker.idle.put(connection.0, connection.1, time::now(), u8::MAX, None);
+    worker.idle.put(connection.0, (connection.1, time::now()), time::now(), u8::MAX, None);
     assert_eq!(worker.idle.len(), 2, "ejected while it was used");
 
     let new_pool = Pool::start(pool.plan().clone(), deps(), Some(&pool), 1);
@@ -244,9 +244,9 @@ async fn queued_request_reuses_connection_of_previous_request() {
         }
     });
     wait_until("the request is queued", || pool.snapshot().queued == 1).await;
-    worker.idle.put(lease, stream, time::now(), u8::MAX, None);
+    worker.idle.put(lease, (stream, time::now()), time::now(), u8::MAX, None);
     let lease = waiter.await.unwrap();
-    let stream = worker.idle.take(&lease, time::now(), true).expect("the idle connection");
+    let (stream, _) = worker.idle.take(&lease, time::now(), true).expect("the idle connection");
     assert_eq!(local_addr(&stream), first);
 }
 

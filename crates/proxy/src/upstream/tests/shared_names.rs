@@ -131,7 +131,7 @@ async fn acquired_address_is_dropped_however_the_lookup_of_its_old_name_fails() 
     for failure in [Reply::Error(ResponseCode::NXDomain), SERVFAIL, Reply::Silence] {
         let node = Node::new(&[("shop.test", 1), ("office.test", 2)]);
         let shop = node.start_resolved(named_plan("shop.test:80", None)).await;
-        let plan = PoolPlan { dns_expire_after: Duration::ZERO, ..shop.plan().clone() };
+        let plan = PoolPlan { dns_expire_after: Some(Duration::ZERO), ..shop.plan().clone() };
         let keeping = node.start_resolved(plan).await;
         let _office = node.start_resolved(named_plan("office.test:81", FAST)).await;
         let lease = shop.try_lease(client(), None).unwrap();
@@ -248,4 +248,83 @@ async fn pools_share_lookups_and_unchanged_results_publish_nothing() {
     let count = node.query_count("shop.test");
     node.wait_for_lookup("clock.test").await;
     assert!(node.query_count("shop.test") <= count + 1);
+}
+
+/// A plan whose container addresses expire after `millis`.
+fn expiring_plan(name: &str, millis: u64) -> PoolPlan {
+    PoolPlan { dns_expire_after: Some(Duration::from_millis(millis)), ..named_plan(name, FAST) }
+}
+
+#[tokio::test]
+async fn container_loses_its_address_however_its_lookups_fail() {
+    let run = async |failure: Reply| {
+        let node = Node::new(&[("shop", 1), ("shop.test", 2)]);
+        let shop = node.start_resolved(named_plan("shop:80", None)).await;
+        let keeping = node.start_resolved(expiring_plan("shop:80", 0)).await;
+        let dotted = node.start_resolved(named_plan("shop.test:80", FAST)).await;
+        let stopped_at = time::now();
+        node.set("shop", failure);
+        node.set("shop.test", failure);
+        wait_until("the address expires", || octets(&shop).is_empty()).await;
+        assert!(stopped_at.elapsed() > Duration::from_secs(2), "{failure:?}");
+        assert!(shop.dns_failures()[0].contains("receives no traffic"), "{failure:?}");
+        assert_eq!([octets(&keeping), octets(&dotted)], [[1], [2]], "{failure:?}");
+
+        let shop = node.start(shop.plan().clone(), Some(&*shop));
+        assert!(octets(&shop).is_empty(), "a reload does not restore the address");
+        node.set("shop", Reply::Address(1));
+        wait_until("the name is back", || octets(&shop) == [1]).await;
+    };
+    tokio::join!(run(Reply::Error(ResponseCode::NXDomain)), run(SERVFAIL), run(Reply::Silence));
+}
+
+#[tokio::test]
+async fn only_a_connection_from_before_the_last_successful_lookup_keeps_a_container() {
+    let node = Node::new(&[("shop", 1)]);
+    let shop = node.start_resolved(expiring_plan("shop:80", 1000)).await;
+    let other = node.start_resolved(expiring_plan("shop:81", 1000)).await;
+    let [lease, other_lease] = [&shop, &other].map(|pool| pool.try_lease(client(), None).unwrap());
+    let old_connection = time::now();
+    node.wait_for_lookup("shop").await;
+    node.set("shop", SERVFAIL);
+    // This connection precedes the first failure, but may lead to the next owner of the address.
+    let new_connection = time::now();
+    wait_until("the address without an old connection expires", || {
+        lease.report_working_connection(old_connection, time::now());
+        other_lease.report_working_connection(new_connection, time::now());
+        octets(&other).is_empty() && new_connection.elapsed() > Duration::from_millis(1500)
+    })
+    .await;
+    assert_eq!(octets(&shop), [1]);
+    wait_until("the address expires without responses", || octets(&shop).is_empty()).await;
+}
+
+#[tokio::test]
+async fn address_from_another_process_expires_only_if_it_is_a_container() {
+    let node = Node::new(&[]);
+    let saved = r#"{
+        "shop:80": { "addresses": ["127.0.4.1:80"], "is_container": true },
+        "from-0-7-0:80": { "addresses": ["127.0.4.2:80"] },
+        "service:80": { "addresses": ["127.0.4.3:80"], "is_container": false }
+    }"#;
+    node.carryover.lock().lookups = serde_json::from_str(saved).unwrap();
+    let pools = [("service", 1), ("shop", 200), ("from-0-7-0", 200)].map(|(name, millis)| {
+        node.set(name, SERVFAIL);
+        node.start(expiring_plan(&format!("{name}:80"), millis), None)
+    });
+    let counts = || pools.each_ref().map(|pool| octets(pool).len());
+    assert_eq!(counts(), [1, 1, 1]);
+    wait_until("the containers expire", || counts() == [1, 0, 0]).await;
+}
+
+#[tokio::test]
+async fn rollback_does_not_restore_an_outdated_container_address() {
+    let earlier = Node::new(&[("shop", 1)]);
+    let removed = earlier.start_resolved(named_plan("shop:80", None)).await;
+    let node = Node::new(&[]);
+    removed.export_lookups(&mut node.carryover.lock().lookups);
+    let exported_at = time::now();
+    wait_until("the export is old", || exported_at.elapsed() > Duration::from_millis(50)).await;
+    assert!(octets(&node.start(expiring_plan("shop:80", 50), None)).is_empty());
+    assert_eq!(octets(&node.start(expiring_plan("shop:80", 60_000), None)), [1]);
 }

@@ -95,7 +95,7 @@ async fn deleted_name_loses_its_backends_after_the_hold_time_even_across_a_reloa
 
     records.lock().clear();
     let (name, now) = (&old.plan().backends[0].address, tidegate_base::common::time::now());
-    let hold_time = old.plan().dns_expire_after;
+    let hold_time = old.plan().denied_name_expiry();
     let hold = |is_denied, now| {
         old.inner().state.lock().sources.hold_records(name, is_denied, hold_time, now)
     };

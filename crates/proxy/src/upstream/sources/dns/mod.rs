@@ -55,6 +55,8 @@ pub(in crate::upstream) struct Update {
     /// The records include the earlier addresses of a family or an SRV target whose lookup failed.
     pub(in crate::upstream) result: Result<Records, Failure>,
     pub(in crate::upstream) reassigned: Reassigned,
+    /// When the successful lookup started, or since when the lookups have failed without a break.
+    pub(in crate::upstream) since: Instant,
 }
 
 /// Delivers the updates of one name to one pool. The lookups end with the last subscription.
@@ -126,6 +128,7 @@ impl BackendNames {
             schedule: Schedule::new(stable_hash(subscriber.seed, query.name().as_bytes())),
             known: subscriber.inherited.clone(),
             srv_owner: None,
+            failing_since: None,
             listed_at: time::now(),
         };
         let task = spawn_supervised("backend DNS refresh", task.run()).abort_handle();

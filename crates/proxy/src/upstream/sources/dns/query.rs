@@ -88,7 +88,11 @@ async fn look_up_host(
     let host = Host::Name(Arc::clone(name));
     match resolver.lookup(&host, CacheUse::Bypass).await {
         Ok(resolved) => Ok(Answer {
-            records: Records { addresses: resolved.with_known(known), srv: Vec::new() },
+            records: Records {
+                addresses: resolved.with_known(known),
+                srv: Vec::new(),
+                is_container: resolved.is_container,
+            },
             confirmed: resolved.addresses.into_iter().collect(),
             valid_for: resolved.valid_for,
             srv_owner: None,
@@ -143,7 +147,7 @@ async fn look_up_srv(
         let reason = format!("no target of `{name}` has an address; the first is `{first}`");
         return Err(Failure { reason, is_denied: false });
     }
-    let records = Records { addresses: Vec::new(), srv: records };
+    let records = Records { srv: records, ..Records::default() };
     Ok(Answer { records, confirmed, valid_for, srv_owner: Some(owner) })
 }
 

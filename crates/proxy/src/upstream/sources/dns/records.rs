@@ -9,6 +9,8 @@ use tidegate_net::resolver::SrvRecord;
 pub(in crate::upstream) struct Records {
     pub(in crate::upstream) addresses: Vec<IpAddr>,
     pub(in crate::upstream) srv: Vec<SrvRecord>,
+    /// See [`tidegate_net::Resolved::is_container`].
+    pub(in crate::upstream) is_container: bool,
 }
 
 impl Records {

@@ -12,7 +12,7 @@ pub(super) const MAX_BACKOFF: Duration = Duration::from_secs(10);
 const MAX_DENIAL_BACKOFF: Duration = Duration::from_secs(2);
 /// The default `dns_refresh` of a name without a dot. Docker's records have a TTL of 600 s, although
 /// every restart can change their addresses.
-const SHORT_NAME_REFRESH: Duration = Duration::from_secs(2);
+pub(super) const SHORT_NAME_REFRESH: Duration = Duration::from_secs(2);
 
 /// Whether `name` has no dot, like the names that Docker Compose gives to containers.
 pub(super) fn is_short_name(name: &str) -> bool {

@@ -4,7 +4,8 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures_util::FutureExt as _;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
 use tidegate_base::common::time;
 use tidegate_net::Resolver;
 use tidegate_net::resolver::CacheUse;
@@ -14,12 +15,14 @@ use tokio::time::{sleep_until, timeout};
 use super::claims::{Confirmation, Reassigned};
 use super::query::{Answer, Failure, Query};
 use super::records::Records;
-use super::schedule::{MAX_TTL, MIN_TTL, Outcome, Schedule, Trigger, is_short_name};
+use super::schedule::{
+    MAX_TTL, MIN_TTL, Outcome, SHORT_NAME_REFRESH, Schedule, Trigger, is_short_name,
+};
 use super::{BackendNames, Channel, Table, Update};
 
-/// How much longer than the last successful lookup the lookup of a short name may take before it
-/// counts as failed for its challenged addresses. Docker responds immediately for a running container,
-/// but forwards the query for a stopped container to other name servers, which may never respond.
+/// How much longer than the last successful lookup the lookup of a short name may take before it counts as failed. Docker
+/// responds immediately for a running container, but forwards the query for a stopped container to
+/// other name servers, which may never respond.
 const CONFIRMATION_GRACE: Duration = Duration::from_millis(500);
 
 /// The state of one name's lookups.
@@ -32,6 +35,8 @@ pub(super) struct Task {
     /// The records that fill the gaps of a partial answer.
     pub(super) known: Records,
     pub(super) srv_owner: Option<String>,
+    /// When the first lookup after the last successful one started.
+    pub(super) failing_since: Option<Instant>,
     /// When the first pool subscribed.
     pub(super) listed_at: Instant,
 }
@@ -50,7 +55,9 @@ impl Task {
                 trigger = Trigger::Recheck;
             }
             let started_at = time::now();
-            let result = self.look_up(trigger, usual_duration + CONFIRMATION_GRACE).await;
+            let since = self.failing_since.unwrap_or(started_at);
+            let result = self.look_up(trigger, usual_duration + CONFIRMATION_GRACE, since).await;
+            self.failing_since = result.is_err().then_some(since);
             let now = time::now();
             let outcome = match result {
                 Ok(answer) => {
@@ -63,7 +70,7 @@ impl Task {
                     usual_duration = now - started_at;
                     Outcome::Resolved { valid_for }
                 }
-                Err(failure) => self.publish_failure(failure),
+                Err(failure) => self.publish_failure(failure, since),
             };
             // Names with rotating addresses could otherwise challenge each other in a tight loop.
             if trigger == Trigger::Recheck && !is_first {
@@ -80,22 +87,37 @@ impl Task {
         }
     }
 
-    /// Runs one lookup. A short name gives up its challenged addresses after `grace`.
-    async fn look_up(&self, trigger: Trigger, grace: Duration) -> Result<Answer, Failure> {
+    /// Looks the name up. After each `grace` without a response, a short name counts as failing
+    /// `since` that time.
+    async fn look_up(
+        &self,
+        trigger: Trigger,
+        grace: Duration,
+        since: Instant,
+    ) -> Result<Answer, Failure> {
         let follows_ttl = matches!(trigger, Trigger::Due(_)) && self.max_interval() == MAX_TTL;
         let cache_use = if follows_ttl { CacheUse::Allow } else { CacheUse::Bypass };
         let owner = self.srv_owner.as_deref();
         // The future is large, and most tasks are idle.
-        let mut lookup =
-            Box::pin(self.query.look_up(&self.resolver, &self.known, owner, cache_use));
+        let start = || Box::pin(self.query.look_up(&self.resolver, &self.known, owner, cache_use));
         // Other names can be slow for harmless reasons, such as a miss in the name server's cache.
         if !is_short_name(self.query.name()) {
-            return lookup.await;
+            return start().await;
         }
+        // The last lookup may have been slow because it waited for the container to start.
+        let grace = if self.known.is_container { grace.min(SHORT_NAME_REFRESH) } else { grace };
+        let mut lookups = FuturesUnordered::new();
+        lookups.push(start());
+        let mut last_start = time::now();
         loop {
-            match timeout(grace, &mut lookup).await {
-                Ok(result) => return result,
-                Err(_) => self.publish_overdue(),
+            if let Ok(Some(result)) = timeout(grace, lookups.next()).await {
+                return result;
+            }
+            self.publish_overdue(since);
+            // A container that starts must not wait until every search domain has timed out.
+            if self.known.is_container && time::now() >= last_start + SHORT_NAME_REFRESH {
+                lookups.push(start());
+                last_start = time::now();
             }
         }
     }
@@ -133,35 +155,36 @@ impl Task {
                     entry.channel.recheck.notify_one();
                 }
             }
-            self.publish(Ok(records), table.claims.settle(&self.query, &confirmed));
+            self.publish(Ok(records), table.claims.settle(&self.query, &confirmed), started_at);
         });
     }
 
-    fn publish_failure(&mut self, failure: Failure) -> Outcome {
+    fn publish_failure(&mut self, failure: Failure, since: Instant) -> Outcome {
         let outcome = if failure.is_denied { Outcome::Denied } else { Outcome::Failed };
         if failure.is_denied {
             // A later partial answer must not bring back addresses that have expired in the pools.
-            self.known = Records::default();
+            self.known.retain(|_| false);
+            self.known.srv.clear();
         }
         self.with_table(|table| {
-            self.publish(Err(failure), table.claims.settle(&self.query, &HashSet::new()));
+            self.publish(Err(failure), table.claims.settle(&self.query, &HashSet::new()), since);
         });
         outcome
     }
 
-    /// Reports the lookup in flight as failed, but only if that costs the name another address.
-    fn publish_overdue(&self) {
+    /// Reports the lookup in flight as failed, but only if that can cost the name an address.
+    fn publish_overdue(&self, since: Instant) {
         self.with_table(|table| {
             let reassigned = table.claims.settle(&self.query, &HashSet::new());
-            if reassigned.len() > self.lost_count() {
+            if self.known.is_container || reassigned.len() > self.lost_count() {
                 let reason = format!("cannot resolve `{}`: no response yet", self.query.name());
-                self.publish(Err(Failure { reason, is_denied: false }), reassigned);
+                self.publish(Err(Failure { reason, is_denied: false }), reassigned, since);
             }
         });
     }
 
-    fn publish(&self, result: Result<Records, Failure>, reassigned: Reassigned) {
-        self.channel.updates.send_replace(Some(Arc::new(Update { result, reassigned })));
+    fn publish(&self, result: Result<Records, Failure>, reassigned: Reassigned, since: Instant) {
+        self.channel.updates.send_replace(Some(Arc::new(Update { result, reassigned, since })));
     }
 
     /// The shortest `dns_refresh` of the subscribers.
