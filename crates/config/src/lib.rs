@@ -54,7 +54,7 @@ pub use scalars::max_memory::MaxMemory;
 pub use scalars::url::Url;
 pub use schema_check::nearest;
 pub use source::{FileCopies, Source};
-pub use stored::{is_restored, load_stored, mark_as_restored};
+pub use stored::{is_lapse_field, is_restored, load_at_boot, load_stored, mark_as_restored};
 pub use summary::summary;
 pub use validate::is_loop;
 pub use validate::secret_files::permissions_hint;

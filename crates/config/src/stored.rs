@@ -26,6 +26,25 @@ pub fn load_stored(path: &Path) -> Result<Loaded, ConfigErrors> {
     load_with(path, open_argument)
 }
 
+/// Like [`load`](crate::load()), but accepts expired client CAs and overdue CRLs. They lapse without
+/// any edit, and must not keep a node from starting with its other rules and clients.
+///
+/// # Errors
+///
+/// The configuration has other errors.
+pub fn load_at_boot(path: &Path) -> Result<Loaded, ConfigErrors> {
+    let loaded = load_stored(path)?;
+    if loaded.plan.written.unsafe_settings().iter().all(|error| is_lapse_field(&error.field)) {
+        return Ok(loaded);
+    }
+    loaded.reject_unsafe()
+}
+
+/// Whether an unsafe setting at `field` is an expired client CA or an overdue CRL.
+pub fn is_lapse_field(field: &str) -> bool {
+    field.ends_with(".tls.client_ca") || field.ends_with(".tls.client_crl")
+}
+
 /// Appends the comment by which [`is_restored`] recognizes `text`.
 pub fn mark_as_restored(text: &str) -> String {
     let checksum = hex(&digest(&SHA256, text.as_bytes()).as_ref()[..8]);
@@ -69,6 +88,7 @@ rules:
         for errors in [
             crate::load(&file).err(),
             crate::reload(&file).err(),
+            load_at_boot(&file).err(),
             crate::parse(UNSAFE_RULES, "lb.yaml", dir.path()).err(),
             Bundle::build(&file).err(),
             OfflinePlan::validate(UNSAFE_RULES, "lb.yaml").err(),

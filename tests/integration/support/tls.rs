@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU8;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, DnType, IsCa, Issuer,
@@ -175,20 +175,37 @@ impl TestCa {
 
     /// Issues a CRL dated `year` that revokes `certs`.
     pub(crate) fn crl_issued_in(&self, year: i32, certs: &[&TestCert]) -> Arc<RevocationLists> {
+        self.crl_with(certs, |list| list.this_update = date_time_ymd(year, 1, 1))
+    }
+
+    /// Issues an empty CRL whose `nextUpdate` is `until`.
+    pub(crate) fn crl_valid_until(&self, until: SystemTime) -> Arc<RevocationLists> {
+        self.crl_with(&[], |list| {
+            let since_epoch = until.duration_since(SystemTime::UNIX_EPOCH).unwrap();
+            list.next_update = date_time_ymd(1970, 1, 1) + since_epoch;
+        })
+    }
+
+    fn crl_with(
+        &self,
+        certs: &[&TestCert],
+        customize: impl FnOnce(&mut CertificateRevocationListParams),
+    ) -> Arc<RevocationLists> {
         let to_entry = |cert: &&TestCert| RevokedCertParams {
             serial_number: cert.serial.clone(),
             revocation_time: date_time_ymd(2024, 1, 1),
             reason_code: None,
             invalidity_date: None,
         };
-        let list = CertificateRevocationListParams {
-            this_update: date_time_ymd(year, 1, 1),
+        let mut list = CertificateRevocationListParams {
+            this_update: date_time_ymd(2024, 1, 1),
             next_update: date_time_ymd(4000, 1, 1),
             crl_number: 1.into(),
             issuing_distribution_point: None,
             revoked_certs: certs.iter().map(to_entry).collect(),
             key_identifier_method: KeyIdMethod::Sha256,
         };
+        customize(&mut list);
         let file = self.dir.path().join(format!("{}.crl", self.serial.fetch_add(1, Relaxed)));
         std::fs::write(&file, list.signed_by(&self.issuer).unwrap().pem().unwrap()).unwrap();
         Arc::new(RevocationLists::read(file).unwrap())

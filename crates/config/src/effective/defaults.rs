@@ -116,6 +116,7 @@ pub(super) fn shown_default(
         ),
         // These keys apply only to forward authentication.
         ("auth", "timeout" | "backend_headers" | "client_headers") => only_if(has("forward")),
+        ("tls", "client_crl_max_stale") => only_if(has("client_crl")),
         ("jwt", "jwks_refresh" | "jwks_max_stale") => {
             only_if(!has("jwks_file") && !has("secret_file"))
         }

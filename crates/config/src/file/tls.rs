@@ -5,6 +5,7 @@ use tidegate_proxy::plan::ListenRange;
 
 use super::*;
 use crate::scalars::BackendName;
+use crate::scalars::max_stale::MaxStale;
 use crate::schema::parsers::{
     application_protocol, cipher_suite, listen_range, sni_pattern, tls_name, tls_version,
 };
@@ -24,6 +25,8 @@ section! {
         client_auth: Option<ClientAuth>
             => guard_unless(ClientAuth::KIND, ("client_ca", None), NO_CLIENT_AUTH);
         client_crl: Option<PathBuf> => guard(PATH, "revoked certificates are accepted");
+        client_crl_max_stale: Scalar<MaxStale> = Scalar(MaxStale::DEFAULT)
+            => optional(Text(any::<MaxStale>));
         forward_client_cert: bool => optional(Bool);
         min_version: Option<MinVersion> => guard(Text(tls_version), "TLS 1.2 is allowed");
         cipher_suites: Option<Items<String>>

@@ -10,7 +10,7 @@ use crate::error::Problem;
 pub(super) type Parser = fn(&str) -> Result<(), Problem>;
 
 pub(super) struct Format {
-    valid_sample: &'static str,
+    valid_samples: &'static [&'static str],
     invalid_sample: &'static str,
     /// Catches common mistakes. It may match text that the parser rejects, but not the reverse.
     pub(super) pattern: &'static str,
@@ -21,65 +21,72 @@ pub(super) struct Format {
 const FORMATS: &[Format] = &[
     // Window of a rate limit. It can also be a duration, so it precedes that format.
     Format {
-        valid_sample: "calendar_month",
+        valid_samples: &["calendar_month"],
         invalid_sample: "calendar_week",
         pattern: r"^(calendar_month|0+|([0-9.]+ *([a-zµ]+) *)+)$",
         number_range: Some((0.0, 0.0)),
     },
+    // Duration or `off`.
+    Format {
+        valid_samples: &["30s", "off"],
+        invalid_sample: "30x",
+        pattern: r"^(off|no|false|([0-9.]+ *([a-zµ]+) *)+)$",
+        number_range: None,
+    },
     // Duration.
     Format {
-        valid_sample: "30s",
+        valid_samples: &["30s"],
         invalid_sample: "30x",
         pattern: r"^(0+|([0-9.]+ *([a-zµ]+) *)+)$",
         number_range: Some((0.0, 0.0)),
     },
     // Size.
     Format {
-        valid_sample: "4KiB",
+        valid_samples: &["4KiB"],
         invalid_sample: "4KiX",
         pattern: r"^[0-9][0-9.]* *(B|[KMGT]iB?)?$",
         number_range: Some((0.0, i64::MAX as f64)),
     },
     // Backend or peer.
     Format {
-        valid_sample: "example.com:80",
+        valid_samples: &["example.com:80"],
         invalid_sample: "example.com",
         pattern: r"^([A-Za-z]+://[^/]+|[^/]+:[0-9]+|unix:/.+|(srv|kubernetes|consul):.+)$",
         number_range: None,
     },
     // Listen address of a rule. It can also be a single address, so it precedes that format.
     Format {
-        valid_sample: "192.0.2.1:80-81",
+        valid_samples: &["192.0.2.1:80-81"],
         invalid_sample: "192.0.2.1:81-80",
         pattern: r"^(([0-9.]*|\[.+\]|\*|localhost):)?[0-9]+(-[0-9]+)?$",
         number_range: Some((0.0, 65_535.0)),
     },
     // Listen address.
     Format {
-        valid_sample: "192.0.2.1:80",
+        valid_samples: &["192.0.2.1:80"],
         invalid_sample: "example.com:80",
         pattern: r"^(([0-9.]*|\[.+\]|\*|localhost):)?[0-9]+$",
         number_range: Some((0.0, 65_535.0)),
     },
     // Network, or the name of a list of networks.
     Format {
-        valid_sample: "192.0.2.0/24",
+        valid_samples: &["192.0.2.0/24"],
         invalid_sample: "192.0.2.0/99",
         pattern: r"^([0-9A-Fa-f:.]+(/[0-9]+)?|[A-Za-z][A-Za-z0-9_.-]*)$",
         number_range: None,
     },
     // Sign-in page. It can also be a path, so it precedes that format.
     Format {
-        valid_sample: "https://{host}/?a={url}",
+        valid_samples: &["https://{host}/?a={url}"],
         invalid_sample: "https://{host}/{url}",
         pattern: "/",
         number_range: None,
     },
     // Request path.
-    Format { valid_sample: "/a", invalid_sample: "a", pattern: "^/", number_range: None },
+    Format { valid_samples: &["/a"], invalid_sample: "a", pattern: "^/", number_range: None },
     // TLS version.
     Format {
-        valid_sample: "1.3",
+        valid_samples: &["1.3"],
         invalid_sample: "1.1",
         pattern: r"^1\.[23]$",
         number_range: Some((1.2, 1.3)),
@@ -97,7 +104,8 @@ pub(super) fn forms_for(parser: Parser) -> Option<Vec<Value>> {
 /// Identifies the format that `parser` reads, by testing it with each format's samples.
 pub(super) fn recognize(parser: Parser) -> Option<&'static Format> {
     FORMATS.iter().find(|format| {
-        parser(format.valid_sample).is_ok() && parser(format.invalid_sample).is_err()
+        format.valid_samples.iter().all(|sample| parser(sample).is_ok())
+            && parser(format.invalid_sample).is_err()
     })
 }
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use tidegate_limits::{NetworkList, NetworkSet};
-use tidegate_net::tls::TlsMode;
+use tidegate_net::tls::{Lapse, TlsMode};
 use tidegate_proxy::RuleSpec;
 
 use super::material::{Material, read_material};
@@ -23,6 +23,19 @@ impl Plan {
             found.extend(network_lockout(self, list));
         }
         found
+    }
+
+    /// The times at which client CAs and CRLs lock their clients out.
+    pub fn lapses(&self) -> Vec<Lapse> {
+        let mut lapses = Vec::new();
+        for rule in &self.rules {
+            if let Some(TlsMode::Terminate(tls)) = rule.tls.as_ref().map(|tls| &tls.mode)
+                && let Some(clients) = &tls.clients
+            {
+                lapses.extend(clients.lapses());
+            }
+        }
+        lapses
     }
 }
 

@@ -25,6 +25,7 @@ use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tidegate_http::local::error_page::ErrorPage;
 use tidegate_limits::NetworkList;
@@ -51,7 +52,7 @@ use saved_copies::Originals;
 pub(crate) struct FileCache {
     certificates: HashMap<[Option<PathBuf>; 3], ReadResult<Certificate>>,
     roots: HashMap<PathBuf, ReadResult<Roots>>,
-    crls: HashMap<PathBuf, ReadResult<RevocationLists>>,
+    crls: HashMap<(PathBuf, Option<Duration>), ReadResult<RevocationLists>>,
     users: HashMap<PathBuf, Result<Arc<UserFile>, Vec<Problem>>>,
     api_keys: HashMap<PathBuf, Result<Arc<ApiKeyFile>, RejectedKeys>>,
     jwt_keys: HashMap<(PathBuf, KeyFileFormat), Result<Arc<KeyFile>, Problem>>,
@@ -78,10 +79,17 @@ impl FileCache {
         self.roots.entry(file).or_insert_with_key(read).clone()
     }
 
-    pub(crate) fn crl(&mut self, file: PathBuf) -> ReadResult<RevocationLists> {
+    pub(crate) fn crl(
+        &mut self,
+        file: PathBuf,
+        max_stale: Option<Duration>,
+    ) -> ReadResult<RevocationLists> {
         self.fingerprints.record(&file);
-        let read = |file: &PathBuf| RevocationLists::read(file.clone()).map(Arc::new);
-        self.crls.entry(file).or_insert_with_key(read).clone()
+        let read = |(file, _): &(PathBuf, _)| {
+            RevocationLists::read(file.clone())
+                .map(|lists| Arc::new(lists.with_max_stale(max_stale)))
+        };
+        self.crls.entry((file, max_stale)).or_insert_with_key(read).clone()
     }
 
     pub(crate) fn networks(&mut self, file: PathBuf) -> Result<Arc<NetworkList>, Vec<Problem>> {
@@ -228,7 +236,9 @@ fn reload(
         Material::Roots(current) | Material::Pinned(current) => {
             *current = cache.roots(originals.path(&current.file))?;
         }
-        Material::Crl(current) => *current = cache.crl(originals.path(&current.file))?,
+        Material::Crl(current) => {
+            *current = cache.crl(originals.path(&current.file), current.max_stale())?
+        }
         Material::JwtKeys(current) => {
             let file = originals.path(&current.path);
             reload_jwt_keys(current, &file, cache, expiry)?;

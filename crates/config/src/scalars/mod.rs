@@ -6,6 +6,7 @@ mod escape;
 mod http;
 pub(crate) mod listen_range;
 pub(crate) mod max_memory;
+pub(crate) mod max_stale;
 mod ratio;
 mod size;
 mod time;

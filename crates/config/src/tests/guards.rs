@@ -45,7 +45,7 @@ rule.rate_limit.overrides rule.rate_limit.overrides_file rule.rate_limit.overrid
 rule.rate_limit.overrides.requests_per_second rule.rate_limit.overrides.burst rule.rate_limit.overrides.exempt rule.cost rule.skip_user_limits
 rule.tls.enabled rule.tls.mode rule.tls.cert rule.tls.key rule.tls.ocsp rule.tls.certificates
 rule.tls.certificates.server_name rule.tls.certificates.key rule.tls.certificates.ocsp rule.tls.alpn rule.tls.forward_client_cert rule.tls.handshake_timeout
-rule.tls.routes rule.tls.routes.not_tls
+rule.tls.routes rule.tls.routes.not_tls rule.tls.client_crl_max_stale
 rule.tls.plaintext rule.tls.plaintext.action rule.tls.plaintext.https_port
 rule.tls.acme rule.tls.acme.email rule.tls.acme.profile rule.tls.acme.challenges rule.tls.acme.eab rule.tls.acme.dns
 rule.tls.acme.dns.algorithm rule.tls.acme.dns.propagation_delay rule.tls.acme.dns.hook dns_hooks

@@ -725,14 +725,17 @@ fn warns_once_about_each_likely_mistake() {
         ("tls.key", "is readable by other users", server_tls("open")),
         ("tls.cert", "is readable by other users", "tls: { cert: open.pem }".to_owned()),
         ("tls.alpn", "must support HTTP/2", format!("tls: {{ {TLS}, alpn: [h2] }}")),
-        (
-            "tls.client_ca",
-            "is still trusted until",
-            format!("tls: {{ {TLS}, client_ca: old.crt }}"),
-        ),
         ("backend_tls.ca", "expired on", "backend_tls: { ca: old.crt }".to_owned()),
-        ("tls.client_crl", "the revocation list of `test` in ", crl("stale.crl")),
-        ("tls.client_crl", "expired on 2021-01-01, and is still enforced", crl("stale.crl")),
+        (
+            "tls.client_crl",
+            "the revocation list of `test` in ",
+            crl("stale.crl, client_crl_max_stale: off"),
+        ),
+        (
+            "tls.client_crl",
+            "expired on 2021-01-01, and admits",
+            crl("stale.crl, client_crl_max_stale: off"),
+        ),
         (
             "tls.client_crl",
             "contains no CRL from `test`, so all certificates of that CA are rejected",
@@ -949,5 +952,52 @@ fn unsupported_and_unusable_cipher_suites_are_reported() {
         ("[ECDHE-ECDSA-AES128-GCM-SHA256], min_version: '1.3'", "disables TLS 1.2"),
     ] {
         assert!(dir.warnings(&tls(value)).concat().contains(expected), "{value}");
+    }
+}
+
+#[test]
+fn expired_client_ca_and_overdue_crl_fail_a_check_but_not_a_boot() {
+    let dir = Dir::new();
+    let path = |name: &str| dir.0.path().join(name);
+    CertificateSpec { from_day: -30, until_day: -1, ..CertificateSpec::default() }
+        .write(&path("old"));
+    certs::write_crl_for(&path("stale.crl"), "test", 2021);
+    for (keys, field, hint) in [
+        ("client_ca: old.crt", "client_ca", "remove it from that file"),
+        ("client_ca: ca.crt, client_crl: stale.crl", "client_crl", "`client_crl_max_stale: off`"),
+    ] {
+        let tls = format!("tls: {{ {TLS}, {keys} }}");
+        let errors = dir.errors(&tls);
+        assert_eq!(errors.len(), 1, "{errors:?}");
+        assert!(errors[0].starts_with(&format!("rules[0].tls.{field}: ")), "{errors:?}");
+        assert!(errors[0].contains("are rejected") && errors[0].contains(hint), "{errors:?}");
+        fs::write(path("lb.yaml"), rule(&tls)).unwrap();
+        for load in [crate::load_stored, crate::load_at_boot] {
+            assert_eq!(load(&path("lb.yaml")).unwrap().plan.written.unsafe_settings().len(), 1);
+        }
+    }
+}
+
+#[test]
+fn client_crl_max_stale_persists_when_the_crl_is_replaced() {
+    let dir = Dir::new();
+    let tls = |keys: &str| format!("tls: {{ {TLS}, client_ca: ca.crt, {keys} }}");
+    for (keys, days) in [
+        ("client_crl: ca.crl", Some(7)),
+        ("client_crl: ca.crl, client_crl_max_stale: 30d", Some(30)),
+        ("client_crl: ca.crl, client_crl_max_stale: off", None),
+    ] {
+        let plan = dir.load_rule(&tls(keys)).plan;
+        certs::write_crl(&dir.0.path().join("ca.crl"));
+        let lapses = plan.refresh_files().plan.lapses();
+        let grace = lapses.get(1).map(|crl| (crl.at_ms - crl.item.until_ms) / 86_400_000);
+        assert_eq!(grace, days, "{keys}");
+    }
+    for (keys, expected) in [
+        ("client_crl_max_stale: off", "has no effect without `client_crl`"),
+        ("client_crl: ca.crl, client_crl_max_stale: 0", "`off` for no limit"),
+    ] {
+        let errors = dir.errors(&tls(keys));
+        assert!(errors[0].contains(expected), "{errors:?}");
     }
 }

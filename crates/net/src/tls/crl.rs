@@ -3,6 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::fmt;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
 use x509_cert::certificate::Rfc5280;
@@ -13,6 +14,7 @@ use x509_cert::time::Time;
 
 use super::cert_info::{display_name, subject};
 use super::expiry::{Expiring, ExpiringKind};
+use super::lapse::Lapse;
 use super::material::{FileRole, MaterialError, read_items};
 use super::public_key::PublicKey;
 
@@ -29,6 +31,7 @@ pub struct RevocationLists {
     pub(super) crls: Vec<CertificateRevocationListDer<'static>>,
     /// Metadata for each entry of `crls`.
     infos: Vec<CrlInfo>,
+    max_stale: Option<Duration>,
 }
 
 /// The issuer, scope and validity period of a CRL.
@@ -49,6 +52,9 @@ struct CrlInfo {
 }
 
 impl RevocationLists {
+    /// The default of [`RevocationLists::max_stale`]. It leaves a week to repair a failed download.
+    pub const DEFAULT_MAX_STALE: Duration = Duration::from_secs(7 * 24 * 3600);
+
     /// Loads CRLs from a PEM file, or a single CRL from a DER file. If several have the same
     /// issuer, key and scope, only the newest is used.
     ///
@@ -76,7 +82,19 @@ impl RevocationLists {
                 || seen.insert((info.issuer.clone(), info.key_id.clone(), info.scope.clone()))
         });
         let (crls, infos) = entries.into_iter().unzip();
-        Ok(RevocationLists { file, crls, infos })
+        Ok(RevocationLists { file, crls, infos, max_stale: Some(Self::DEFAULT_MAX_STALE) })
+    }
+
+    /// How long after its `nextUpdate` a CRL still admits the clients of its issuer. `None` means no
+    /// limit.
+    pub fn max_stale(&self) -> Option<Duration> {
+        self.max_stale
+    }
+
+    /// Sets [`RevocationLists::max_stale`].
+    #[must_use]
+    pub fn with_max_stale(self, max_stale: Option<Duration>) -> RevocationLists {
+        RevocationLists { max_stale, ..self }
     }
 
     /// Returns the validity periods of the CRLs that have a `nextUpdate`.
@@ -86,16 +104,7 @@ impl RevocationLists {
             // A superseded CRL is allowed to be expired.
             seen.insert((&info.issuer, &info.key_id, &info.scope))
         });
-        newest.filter_map(|info| {
-            Some(Expiring {
-                kind: ExpiringKind::RevocationList,
-                file: self.file.clone(),
-                name: info.name.clone(),
-                serial: String::new(),
-                from_ms: info.this_update_ms,
-                until_ms: info.next_update_ms?,
-            })
-        })
+        newest.filter_map(|info| self.validity_period(info))
     }
 
     /// Whether `ca` signed one of the CRLs. Also true if `ca` cannot be parsed.
@@ -111,30 +120,29 @@ impl RevocationLists {
     ///
     /// A chain has one trusted CA and usually at most one intermediate. The number of sets is
     /// therefore the maximum number of keys per trusted name times the maximum per intermediate
-    /// name.
+    /// name. CRLs that have lapsed at `now_ms` are left out, and so are sets without any other CRL.
     pub(super) fn verifier_sets(
         &self,
         cas: &[CertificateDer<'_>],
+        now_ms: u64,
     ) -> Vec<Vec<CertificateRevocationListDer<'static>>> {
         let cas: Vec<_> = cas.iter().filter_map(Ca::parse).collect();
         let mut signers: HashMap<&[u8], Vec<Signer<'_>>> = HashMap::new();
-        let mut seen = HashSet::new();
         let mut indexed = Vec::new();
-        // The CRLs are sorted newest first.
-        for (crl, info) in self.crls.iter().zip(&self.infos) {
-            let signer = self.find_signer(crl, info, &cas);
-            if seen.insert((&info.issuer, signer, &info.scope)) {
-                let same_issuer = signers.entry(&info.issuer).or_default();
-                let index = same_issuer
-                    .iter()
-                    .position(|candidate| *candidate == signer)
-                    .unwrap_or(same_issuer.len());
-                if index == same_issuer.len() {
-                    same_issuer.push(signer);
-                }
-                let trusted = cas.iter().any(|candidate| candidate.name == info.issuer);
-                indexed.push((crl, &info.issuer, trusted, index));
+        for (crl, info, signer) in self.in_effect(&cas) {
+            if self.lapse(info).is_some_and(|lapse| lapse.at_ms <= now_ms) {
+                continue;
             }
+            let same_issuer = signers.entry(&info.issuer).or_default();
+            let index = same_issuer
+                .iter()
+                .position(|candidate| *candidate == signer)
+                .unwrap_or(same_issuer.len());
+            if index == same_issuer.len() {
+                same_issuer.push(signer);
+            }
+            let trusted = cas.iter().any(|candidate| candidate.name == info.issuer);
+            indexed.push((crl, &info.issuer, trusted, index));
         }
         let max_keys = |is_trusted: bool| {
             let keys = indexed.iter().filter(|(_, _, trusted, _)| *trusted == is_trusted);
@@ -155,7 +163,48 @@ impl RevocationLists {
                 sets.push(set);
             }
         }
+        // A verifier without CRLs would skip the revocation check.
+        sets.retain(|set| !set.is_empty());
         sets
+    }
+
+    /// The newest CRL of each issuer, key and scope.
+    fn in_effect<'a>(
+        &'a self,
+        cas: &[Ca],
+    ) -> Vec<(&'a CertificateRevocationListDer<'static>, &'a CrlInfo, Signer<'a>)> {
+        let (mut seen, mut newest) = (HashSet::new(), Vec::new());
+        // The CRLs are sorted newest first.
+        for (crl, info) in self.crls.iter().zip(&self.infos) {
+            let signer = self.find_signer(crl, info, cas);
+            if seen.insert((&info.issuer, signer, &info.scope)) {
+                newest.push((crl, info, signer));
+            }
+        }
+        newest
+    }
+
+    /// When each CRL in effect becomes overdue by more than [`RevocationLists::max_stale`].
+    pub(super) fn lapses(&self, cas: &[CertificateDer<'_>]) -> Vec<Lapse> {
+        let cas: Vec<_> = cas.iter().filter_map(Ca::parse).collect();
+        self.in_effect(&cas).into_iter().filter_map(|(_, info, _)| self.lapse(info)).collect()
+    }
+
+    fn lapse(&self, info: &CrlInfo) -> Option<Lapse> {
+        let item = self.validity_period(info)?;
+        let max_stale_ms = u64::try_from(self.max_stale?.as_millis()).ok()?;
+        Some(Lapse { at_ms: item.until_ms.saturating_add(max_stale_ms), item })
+    }
+
+    fn validity_period(&self, info: &CrlInfo) -> Option<Expiring> {
+        Some(Expiring {
+            kind: ExpiringKind::RevocationList,
+            file: self.file.clone(),
+            name: info.name.clone(),
+            serial: String::new(),
+            from_ms: info.this_update_ms,
+            until_ms: info.next_update_ms?,
+        })
     }
 
     /// Identifies the key that signed `crl`: one of the trusted `cas`, or else an intermediate CA.

@@ -86,9 +86,9 @@ impl Expiring {
         if until <= now_ms {
             let consequence = match self.kind {
                 ExpiringKind::Certificate => "is no longer trusted",
-                ExpiringKind::Authority => "is still trusted until it is removed from the file",
+                ExpiringKind::Authority => "is no longer trusted for client certificates",
                 ExpiringKind::RevocationList => {
-                    "is still enforced, but certificates revoked since then are accepted"
+                    "admits its issuer's clients only within `client_crl_max_stale`"
                 }
                 ExpiringKind::OcspResponse => "is no longer stapled",
             };
@@ -186,9 +186,9 @@ mod tests {
     #[test]
     fn crls_and_ocsp_responses_are_reported_only_after_expiry() {
         for (kind, consequence) in [
-            (ExpiringKind::RevocationList, "still enforced"),
+            (ExpiringKind::RevocationList, "client_crl_max_stale"),
             (ExpiringKind::OcspResponse, "no longer stapled"),
-            (ExpiringKind::Authority, "still trusted"),
+            (ExpiringKind::Authority, "no longer trusted for client"),
         ] {
             let short_lived = kind != ExpiringKind::Authority;
             assert_eq!(

@@ -1,5 +1,6 @@
 //! Loading of CA certificates and pinned certificates.
 
+use std::collections::HashMap;
 use std::fmt;
 use std::path::PathBuf;
 
@@ -9,6 +10,7 @@ use rustls::pki_types::CertificateDer;
 use super::cert_info::CertInfo;
 use super::crl::RevocationLists;
 use super::expiry::{Expiring, ExpiringKind};
+use super::lapse::Lapse;
 use super::material::{FileRole, MaterialError, read_items};
 
 /// Trusted certificates, used either as CAs or as pins.
@@ -51,6 +53,37 @@ impl Roots {
     /// Returns the DER encoding of each certificate.
     pub fn der(&self) -> impl Iterator<Item = &[u8]> {
         self.certificates.iter().map(AsRef::as_ref)
+    }
+
+    /// The expiry of each CA. Of several certificates with the same name, key and constraints, only
+    /// the last to expire counts.
+    pub(super) fn lapses(&self) -> Vec<Lapse> {
+        let mut latest: HashMap<_, &CertInfo> = HashMap::new();
+        for (certificate, info) in self.certificates.iter().zip(&self.infos) {
+            let mut store = RootCertStore::empty();
+            store.add_parsable_certificates([certificate.clone()]);
+            let Some(anchor) = store.roots.pop() else { continue };
+            let known = latest.entry(anchor).or_insert(info);
+            if known.not_after_ms < info.not_after_ms {
+                *known = info;
+            }
+        }
+        let mut infos: Vec<_> = latest.into_values().collect();
+        infos.sort_by_key(|&info| (info.not_after_ms, info.name()));
+        let lapse = |info: &CertInfo| Lapse {
+            item: info.validity_period(ExpiringKind::Authority, &self.file),
+            at_ms: info.not_after_ms,
+        };
+        infos.into_iter().map(lapse).collect()
+    }
+
+    /// The certificates that have not expired at `now_ms`.
+    pub(super) fn unexpired_root_store(&self, now_ms: u64) -> RootCertStore {
+        let entries = self.certificates.iter().zip(&self.infos);
+        let unexpired = entries.filter(|(_, info)| now_ms < info.not_after_ms);
+        let mut store = RootCertStore::empty();
+        store.add_parsable_certificates(unexpired.map(|(certificate, _)| certificate.clone()));
+        store
     }
 
     pub(super) fn to_root_store(&self) -> RootCertStore {

@@ -61,7 +61,13 @@ pub fn run(path: &Path, last_good: Option<&Path>) -> ExitCode {
     // An upgrade must fail instead of falling back, because the running process is still serving.
     let fallback_store = if takeover.is_none() { last_good.as_ref() } else { None };
     let is_stored = takeover.is_none() && watcher.is_some() && tidegate_config::is_restored(path);
-    let load = if is_stored { tidegate_config::load_stored } else { tidegate_config::load };
+    let load = if is_stored {
+        tidegate_config::load_stored
+    } else if takeover.is_none() {
+        tidegate_config::load_at_boot
+    } else {
+        tidegate_config::load
+    };
     let (loaded, fallback) = match (load(path), fallback_store) {
         (Ok(loaded), _) => (loaded, None),
         (Err(errors), None) => {

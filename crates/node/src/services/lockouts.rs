@@ -6,7 +6,9 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tidegate_admin::api_types::ProblemKind;
 use tidegate_base::common::text::phrases::first_problem;
+use tidegate_base::common::time;
 use tidegate_config::Plan;
+use tidegate_net::tls::Lapse;
 
 use super::{Hook, Reload, Reloadable, Service, done};
 use crate::admin::problems::ProblemCause;
@@ -15,17 +17,39 @@ const LOG_TARGET: &str = "tidegate::node::reload";
 
 /// The lockouts of the running plan, whether a start, a reload, an apply or an edited file caused them.
 #[derive(Default)]
-pub(crate) struct Lockouts(Mutex<BTreeSet<String>>);
+pub(crate) struct Lockouts(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    /// The lockouts that the content of the files causes.
+    permanent: BTreeSet<String>,
+    /// The lockouts that start at a certain time.
+    lapses: Vec<Lapse>,
+    reported: BTreeSet<String>,
+}
+
+impl State {
+    /// Returns the lockouts at `now_ms`, and logs the new ones.
+    fn update(&mut self, now_ms: u64) -> &BTreeSet<String> {
+        let mut found = self.permanent.clone();
+        for lapse in self.lapses.iter().filter(|lapse| lapse.at_ms <= now_ms) {
+            found.insert(format!("{}; {}", lapse.problem(), lapse.hint()));
+        }
+        for cause in found.difference(&self.reported) {
+            tracing::warn!(target: LOG_TARGET, cause, "a referenced file locks clients out");
+        }
+        self.reported = found;
+        &self.reported
+    }
+}
 
 impl Reloadable for Arc<Lockouts> {
     fn reload<'a>(&'a self, plan: &'a Plan, step: Reload) -> Hook<'a> {
         if step == Reload::Release {
-            let found = plan.lockouts();
-            let mut known = self.0.lock();
-            for cause in found.difference(&known) {
-                tracing::warn!(target: LOG_TARGET, cause, "a referenced file locks clients out");
-            }
-            *known = found;
+            let (permanent, lapses) = (plan.lockouts(), plan.lapses());
+            let mut state = self.0.lock();
+            (state.permanent, state.lapses) = (permanent, lapses);
+            state.update(time::unix_ms());
         }
         done()
     }
@@ -33,7 +57,7 @@ impl Reloadable for Arc<Lockouts> {
 
 impl Service for Arc<Lockouts> {
     fn problems(&self) -> Vec<ProblemCause> {
-        let summary = first_problem(&*self.0.lock(), Some("the log"));
+        let summary = first_problem(self.0.lock().update(time::unix_ms()), Some("the log"));
         vec![(
             ProblemKind::Other,
             "a file locks clients out",

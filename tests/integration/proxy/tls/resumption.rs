@@ -285,3 +285,23 @@ async fn stream_api_requests_renewed_certificate() {
         }
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn session_is_not_resumed_once_its_crl_is_overdue() {
+    let (ca, backend) = (TestCa::new(), Backend::echo().await);
+    let (server_cert, cert) = (ca.issue(&[SERVER_NAME]), ca.issue(&["client.a"]));
+    let lapses_at = SystemTime::now() + Duration::from_secs(5);
+    let mut plan = mtls_plan(&ca, &server_cert);
+    let next_update = lapses_at - tidegate_net::tls::RevocationLists::DEFAULT_MAX_STALE;
+    plan.clients.as_mut().unwrap().crl = Some(ca.crl_valid_until(next_update));
+    let proxy = Proxy::start(termination_rule(plan, &[&backend])).await;
+    let configs = [TLS12, TLS13].map(|versions| Arc::new(ca.client_config(versions, Some(&cert))));
+    for config in &configs {
+        assert_eq!(connect_once(config, &proxy).await, (Some(HandshakeKind::Full), true));
+        assert_eq!(connect_once(config, &proxy).await, (Some(HandshakeKind::Resumed), true));
+    }
+    tokio::time::sleep(lapses_at.duration_since(SystemTime::now()).unwrap_or_default()).await;
+    for config in &configs {
+        assert_eq!(connect_once(config, &proxy).await, (None, false));
+    }
+}

@@ -3,6 +3,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tidegate_base::common::time;
 use tidegate_cluster::transport::keyring::file::is_accessible_to_others;
@@ -149,10 +150,15 @@ impl Diagnostics<'_> {
     }
 
     /// Reads the revocation lists that `field` names.
-    pub(super) fn crl(&mut self, field: &str, file: &Path) -> Option<Arc<RevocationLists>> {
+    pub(super) fn crl(
+        &mut self,
+        field: &str,
+        file: &Path,
+        max_stale: Option<Duration>,
+    ) -> Option<Arc<RevocationLists>> {
         let result = {
             let file = self.resolve_path(file);
-            self.cache.crl(file)
+            self.cache.crl(file, max_stale)
         };
         let lists = self.ok_or_report(result, |_| field.to_owned())?;
         if self.warned_files.insert(lists.file.clone()) {

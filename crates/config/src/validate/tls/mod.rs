@@ -10,14 +10,16 @@ pub(super) mod plaintext;
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use tidegate_base::common::time;
 use tidegate_net::tls::{
-    Certificate, ClientsPlan, ServedPlan, TerminatePlan, Terminator, TicketKeys, TlsMode, TlsPlan,
-    TlsRoute, TlsVersion,
+    Certificate, ClientsPlan, ExpiringKind, ServedPlan, TerminatePlan, Terminator, TicketKeys,
+    TlsMode, TlsPlan, TlsRoute, TlsVersion,
 };
 
 use super::Diagnostics;
 use crate::error::quote;
 use crate::file::{self, ClientAuth, MinVersion, Mode, Protocol, values};
+use crate::scalars::max_stale::MaxStale;
 
 pub(super) fn plan(
     tls: &file::Tls,
@@ -52,6 +54,7 @@ fn check_passthrough(tls: &file::Tls, field_path: &str, diagnostics: &mut Diagno
         ("client_ca", tls.client_ca.is_some()),
         ("client_auth", tls.client_auth.is_some()),
         ("client_crl", tls.client_crl.is_some()),
+        ("client_crl_max_stale", tls.client_crl_max_stale.0 != MaxStale::DEFAULT),
         ("forward_client_cert", tls.forward_client_cert),
         ("min_version", tls.min_version.is_some()),
         ("cipher_suites", tls.cipher_suites.is_some()),
@@ -276,11 +279,20 @@ fn client_auth_plan(
             );
         }
     }
+    let max_stale = tls.client_crl_max_stale.0;
+    let field = format!("{field_path}.client_crl");
+    if max_stale != MaxStale::DEFAULT
+        && tls.client_crl.is_none()
+        && !diagnostics.positions.has(&field)
+    {
+        let (message, hint) =
+            ("has no effect without `client_crl`", "add `client_crl:`, or remove it");
+        diagnostics.error(&format!("{field_path}.client_crl_max_stale"), message, hint);
+    }
     let ca =
         diagnostics.ca_certificates(&format!("{field_path}.client_ca"), tls.client_ca.as_deref()?);
-    let field = format!("{field_path}.client_crl");
     let crl = tls.client_crl.as_deref();
-    let crl = crl.and_then(|file| diagnostics.crl(&field, file));
+    let crl = crl.and_then(|file| diagnostics.crl(&field, file, max_stale.0));
     let ca = ca?;
     for name in crl.iter().flat_map(|crl| ca.without_list(crl)) {
         let message = format!(
@@ -289,7 +301,19 @@ fn client_auth_plan(
         );
         diagnostics.warn(&field, message, "append that CA's CRL, which may be empty");
     }
-    Some(ClientsPlan { ca, required: tls.client_auth != Some(ClientAuth::Optional), crl })
+    let plan = ClientsPlan { ca, required: tls.client_auth != Some(ClientAuth::Optional), crl };
+    check_lapses(&plan, field_path, diagnostics);
+    Some(plan)
+}
+
+/// Reports expired CAs and overdue CRLs. The plan is already safe, because handshakes ignore them.
+fn check_lapses(plan: &ClientsPlan, field_path: &str, diagnostics: &mut Diagnostics<'_>) {
+    let now_ms = time::unix_ms();
+    for lapse in plan.lapses().iter().filter(|lapse| lapse.at_ms <= now_ms) {
+        let is_crl = lapse.item.kind == ExpiringKind::RevocationList;
+        let key = if is_crl { "client_crl" } else { "client_ca" };
+        diagnostics.unsafe_setting(&format!("{field_path}.{key}"), lapse.problem(), lapse.hint());
+    }
 }
 
 /// Builds the SNI and ALPN routes. Reports routes with no condition or a duplicate one, and

@@ -2,7 +2,7 @@
 
 use tidegate_admin::api_types::ProblemKind;
 use tidegate_base::common::text::first_fault;
-use tidegate_config::Plan;
+use tidegate_config::{Plan, is_lapse_field};
 
 use crate::admin::problems::ProblemCause;
 use crate::state::ActiveConfig;
@@ -12,14 +12,14 @@ const DESCRIPTION: &str = "the stored configuration has unsafe settings, which m
 
 /// Logs each unsafe setting of a `plan` that is being activated.
 pub(crate) fn log(plan: &Plan) {
-    for error in plan.written.unsafe_settings().to_string().lines() {
+    for error in describe(plan).lines() {
         tracing::error!(target: LOG_TARGET, error, "{DESCRIPTION}");
     }
 }
 
 /// The problem that the node reports until the settings are fixed.
 pub(crate) fn problem(config: &ActiveConfig) -> ProblemCause {
-    let mut errors = config.plan().written.unsafe_settings().to_string();
+    let mut errors = describe(&config.plan());
     // A reload does not change the running `cluster` settings.
     let at_startup = config.boot_plan.written.unsafe_settings();
     let of_cluster = at_startup.with_fields(|field| field.starts_with("cluster"));
@@ -28,4 +28,10 @@ pub(crate) fn problem(config: &ActiveConfig) -> ProblemCause {
     }
     let error = (!errors.is_empty()).then(|| first_fault(&errors, "the node's log lists them"));
     (ProblemKind::Other, DESCRIPTION, error, "Unsafe settings")
+}
+
+/// One line for each unsafe setting. Expired CAs and overdue CRLs are reported as lockouts instead,
+/// because they start and end without a reload.
+fn describe(plan: &Plan) -> String {
+    plan.written.unsafe_settings().with_fields(|field| !is_lapse_field(field)).to_string()
 }

@@ -1,0 +1,54 @@
+//! The times at which client CAs and CRLs stop admitting clients.
+
+use tidegate_base::common::time;
+
+use super::expiry::{Expiring, ExpiringKind};
+use super::plan::ClientsPlan;
+
+/// The end of trust in a client CA or a CRL.
+#[derive(Clone, Debug)]
+pub struct Lapse {
+    /// The CA or the CRL.
+    pub item: Expiring,
+    /// The time from which its clients are rejected, in Unix milliseconds.
+    pub at_ms: u64,
+}
+
+impl ClientsPlan {
+    /// The past and future lapses of all CAs and CRLs. A renewed CA certificate or a newer CRL
+    /// supersedes its predecessor.
+    #[doc(hidden)]
+    pub fn lapses(&self) -> Vec<Lapse> {
+        let mut lapses = self.ca.lapses();
+        if let Some(crl) = &self.crl {
+            lapses.extend(crl.lapses(&self.ca.certificates));
+        }
+        lapses
+    }
+}
+
+impl Lapse {
+    /// Describes the state after the lapse.
+    pub fn problem(&self) -> String {
+        let (subject, date) = (self.item.subject(), time::rfc3339(self.item.until_ms));
+        let date = &date[..10];
+        match self.item.kind {
+            ExpiringKind::RevocationList => format!(
+                "{subject} expired on {date} and is overdue by more than `client_crl_max_stale`, \
+                 so the clients of its issuer are rejected"
+            ),
+            _ => format!("{subject} expired on {date}, so its clients are rejected"),
+        }
+    }
+
+    /// The smallest edit that fixes the problem.
+    pub fn hint(&self) -> &'static str {
+        match self.item.kind {
+            ExpiringKind::RevocationList => {
+                "replace it with a current CRL, or write `client_crl_max_stale: off` if the CA \
+                 never renews its CRL"
+            }
+            _ => "remove it from that file, or replace it with a renewed CA certificate",
+        }
+    }
+}
