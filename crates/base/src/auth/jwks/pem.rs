@@ -16,7 +16,9 @@ const ED25519: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.101.112");
 
 /// Converts each PEM block of `text`.
 pub(super) fn to_jwks(text: &str) -> Result<Vec<Value>, KeySetError> {
-    let blocks = (1..).zip(pem::parse(text).map_err(KeySetError::InvalidPem)?);
+    // A key that was copied from JSON has escaped line breaks.
+    let text = text.replace("\\n", "\n");
+    let blocks = (1..).zip(pem::parse(&text).map_err(KeySetError::InvalidPem)?);
     blocks.map(|(number, block)| convert_block(&block).ok_or(KeySetError::Pem(number))).collect()
 }
 
@@ -66,4 +68,17 @@ fn convert_point(point: &[u8]) -> Option<Value> {
 
 fn encode(bytes: &[u8]) -> String {
     Base64UrlUnpadded::encode_string(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn key_with_escaped_line_breaks_is_converted() {
+        let data = format!("MCowBQYDK2VwAyEA{}=", "A".repeat(43));
+        let text = format!(r"-----BEGIN PUBLIC KEY-----\n{data}\n-----END PUBLIC KEY-----\n");
+        let expected = json!({ "kty": "OKP", "crv": "Ed25519", "x": "A".repeat(43) });
+        assert_eq!(to_jwks(&text).unwrap(), [expected]);
+    }
 }

@@ -8,9 +8,6 @@ pub enum PemError {
     /// The BEGIN and END lines do not form pairs.
     #[error("a block is truncated, or its BEGIN or END line is malformed")]
     Truncated,
-    /// An empty line ends the headers of a block, so the data before it was read as headers.
-    #[error("a block contains an empty line")]
-    EmptyLine,
     /// The data of a block cannot be decoded.
     #[error(
         "a block is not valid base64; it may be incomplete, or have `\\n` in place of line breaks"
@@ -27,13 +24,25 @@ pub fn parse(text: &str) -> Result<Vec<Pem>, PemError> {
     if text.matches("-----END ").count() != count {
         return Err(PemError::Truncated);
     }
-    match pem::parse_many(text) {
+    match pem::parse_many(without_padding(text)) {
         // The parser stops without an error at a block that has no end.
         Ok(blocks) if blocks.len() == count => Ok(blocks),
-        Err(pem::PemError::InvalidHeader(_)) => Err(PemError::EmptyLine),
         Err(pem::PemError::InvalidData(_)) => Err(PemError::Base64),
         _ => Err(PemError::Truncated),
     }
+}
+
+/// Removes byte order marks and empty lines, which pasted files and stored revisions can have inside
+/// a block. An empty line stays only where it ends the headers of a block, as in an encrypted key.
+fn without_padding(text: &str) -> String {
+    let (mut kept, mut follows_header) = (String::new(), false);
+    for line in text.replace('\u{feff}', "").lines().map(str::trim) {
+        if follows_header || !line.is_empty() {
+            kept.extend([line, "\n"]);
+        }
+        follows_header = line.contains(':');
+    }
+    kept
 }
 
 #[cfg(test)]
@@ -41,6 +50,20 @@ mod tests {
     use super::*;
 
     const BLOCK: &str = "-----BEGIN CERTIFICATE-----\nMAMC\nAQE=\n-----END CERTIFICATE-----\n";
+
+    #[test]
+    fn empty_lines_marks_and_headers_do_not_change_a_block() {
+        for (part, replacement) in [
+            ("\n", "\n\n"),
+            ("\n", "\r\n\r\n"),
+            ("AQE=\n", "AQE=\n\n"),
+            ("AQE=", "\u{feff}AQE="),
+            ("MAMC\n", "Proc-Type: 4,ENCRYPTED\n\nMAMC\n\n"),
+        ] {
+            let text = BLOCK.replace(part, replacement);
+            assert_eq!(parse(&text).unwrap()[0].contents(), [0x30, 3, 2, 1, 1], "{text}");
+        }
+    }
 
     #[test]
     fn damaged_block_is_an_error_wherever_it_is() {
@@ -53,7 +76,6 @@ mod tests {
             ("CERTIFICATE-----\nM", "CERTIFICATE--\nM", PemError::Truncated),
             ("MAMC", "M*MC", PemError::Base64),
             ("\n", "\\n", PemError::Base64),
-            ("MAMC\n", "MAMC\n\n", PemError::EmptyLine),
         ] {
             let damaged = BLOCK.replace(part, replacement);
             for text in [damaged.clone(), format!("{BLOCK}{damaged}")] {

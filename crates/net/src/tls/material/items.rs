@@ -86,10 +86,7 @@ fn block_content(block: &Pem, role: FileRole) -> Result<&[u8], ParseError> {
 
 impl From<PemError> for ParseError {
     fn from(error: PemError) -> Self {
-        let hint = match error {
-            PemError::EmptyLine => "remove the empty lines between BEGIN and END",
-            PemError::Truncated | PemError::Base64 => "copy the complete file again",
-        };
+        let hint = "copy the complete file again";
         ParseError { message: format!("is not a valid PEM file: {error}"), hint }
     }
 }
