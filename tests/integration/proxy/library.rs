@@ -103,6 +103,19 @@ async fn picks_least_loaded_allowed_backend() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn balance_to_any_needs_no_list_of_allowed_backends() {
+    let backend = Backend::greeting("1").await;
+    let app = App::start(builder(&[backend.address])).await;
+    let mut client = TcpStream::connect(app.listener.local_addr().unwrap()).await.unwrap();
+    let (stream, _) = app.listener.accept().await.unwrap();
+    let balancer = Arc::clone(&app.balancer);
+    let session = tokio::spawn(async move { balancer.balance_to_any(stream, "client.a").await });
+    assert_eq!(client.read_u8().await.unwrap(), b'1');
+    drop(client);
+    assert_eq!(join_session(session).await.unwrap().backend, backend.address);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rejects_client_without_allowed_backend() {
     let (one, other) = (Backend::echo().await, Backend::echo().await);
     let app = App::start(builder(&[one.address])).await;
