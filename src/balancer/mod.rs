@@ -271,7 +271,7 @@ impl Balancer {
         {
             lease.report_silent_close(address.ip());
         }
-        let backend = lease.address().to_released();
+        let backend = lease.address().to_library();
         let [bytes_up, bytes_down] =
             [&byte_counts.up, &byte_counts.down].map(|count| count.load(Relaxed));
         // Boxed, so that this rare step does not enlarge every connection's future.

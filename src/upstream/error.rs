@@ -79,17 +79,15 @@ impl DialError {
             internal::DialError::Deadline => DialError::Deadline,
             internal::DialError::Connect { address, error, attempts, took_us } => {
                 DialError::Connect {
-                    address: BackendAddr(address.to_released()),
+                    address: BackendAddr(address.to_library()),
                     error,
                     attempts,
                     took_us,
                 }
             }
-            internal::DialError::Timeout { address, attempts, took_us } => DialError::Timeout {
-                address: BackendAddr(address.to_released()),
-                attempts,
-                took_us,
-            },
+            internal::DialError::Timeout { address, attempts, took_us } => {
+                DialError::Timeout { address: BackendAddr(address.to_library()), attempts, took_us }
+            }
         }
     }
 

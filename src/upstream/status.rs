@@ -47,7 +47,7 @@ impl BackendStatus {
     pub(crate) fn from_internal(status: internal::BackendStatus) -> Self {
         BackendStatus {
             name: status.name,
-            address: status.address.map(|address| BackendAddr(address.to_released())),
+            address: status.address.map(|address| BackendAddr(address.to_library())),
             state: status.state,
             weight: status.weight,
             backup: status.backup,

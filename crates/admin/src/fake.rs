@@ -54,7 +54,7 @@ impl FakeNode {
         FakeNode {
             status: Status {
                 node: "n1".into(),
-                version: "0.1.0".into(),
+                version: "1.2.3".into(),
                 uptime_s: 3_725.0,
                 ready: true,
                 not_ready: vec![],
@@ -228,7 +228,7 @@ fn member(name: &str, address: &str, state: &str, digest: &str, since_s: f64) ->
         config_digest: digest.into(),
         node_id: "00000000000000aa".into(),
         boot_id: "0000000000bb".into(),
-        version: "0.1.0".into(),
+        version: "1.2.3".into(),
         zone: None,
         keys: vec![],
         key_fingerprints: vec![],

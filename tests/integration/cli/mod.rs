@@ -11,7 +11,7 @@ use tidegate_test_support::ports;
 
 use crate::support::backend::closed_address;
 
-const MEMBERS: &str = r#"{"self":"n1","members":[{"name":"n1","address":"10.0.0.1:9090","state":"alive","self":true,"config_digest":"ab12cd34ef","node_id":"1","boot_id":"2","version":"0.1.0","since_s":61.5}]}
+const MEMBERS: &str = r#"{"self":"n1","members":[{"name":"n1","address":"10.0.0.1:9090","state":"alive","self":true,"config_digest":"ab12cd34ef","node_id":"1","boot_id":"2","version":"1.2.3","since_s":61.5}]}
 "#;
 
 /// Starts a mock admin API that responds with `status` and `body`, and reports each request on the
@@ -81,7 +81,7 @@ fn members_prints_a_table_or_the_raw_json() {
     assert!(table.status.success());
     let expected = [
         "   NAME  ADDRESS        STATE   FOR  RTT ms  VERSION  CONFIG",
-        "*  n1    10.0.0.1:9090  alive  1m1s       -  0.1.0    ab12cd34",
+        "*  n1    10.0.0.1:9090  alive  1m1s       -  1.2.3    ab12cd34",
         "",
     ];
     assert_eq!(text(&table.stdout), expected.join("\n"));

@@ -111,9 +111,9 @@ mod tests {
         // A backslash continuation would strip the leading spaces.
         let expected = [
             "   NAME  ADDRESS        STATE     FOR  RTT ms  VERSION  CONFIG",
-            "*  n1    10.0.0.1:9090  alive    1h2m       -  0.1.0    ab12cd34",
-            "   n2    10.0.0.2:9090  alive   1m35s    0.25  0.1.0    00998877 differs",
-            "   n3    10.0.0.3:9090  failed     2s       -  0.1.0    ab12cd34",
+            "*  n1    10.0.0.1:9090  alive    1h2m       -  1.2.3    ab12cd34",
+            "   n2    10.0.0.2:9090  alive   1m35s    0.25  1.2.3    00998877 differs",
+            "   n3    10.0.0.3:9090  failed     2s       -  1.2.3    ab12cd34",
             "",
         ]
         .join("\n");

@@ -390,7 +390,7 @@ mod tests {
         gossip.state = Some(StateStatus { dir: "/var/lib/tidegate".into(), error });
         let expected = "\
 node           n1
-version        0.1.0
+version        1.2.3
 up             1h2m
 ready          no: draining
 connections    7

@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
 use std::sync::Arc;
 
-use super::backend::released_unix_names;
+use super::backend::library_unix_names;
 
 macro_rules! role {
     ($(#[$doc:meta])* $name:ident $(, displayed_as $alias:path)?) => {
@@ -48,7 +48,7 @@ role!(
     /// The resolved address of a backend. A Unix socket has a stand-in address with port 0, and is
     /// displayed as `unix:PATH`.
     BackendAddr,
-    displayed_as released_unix_names::name_of
+    displayed_as library_unix_names::name_of
 );
 role!(
     /// A node's gossip address (UDP).

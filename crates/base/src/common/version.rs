@@ -8,7 +8,7 @@ const PACKAGE_VERSION: &str = env!("CARGO_PKG_VERSION");
 
 static VERSION_WITH_COMMIT: OnceLock<String> = OnceLock::new();
 
-/// The package version, with the commit as build metadata if it is known: `0.3.0-dev+1a2b3c4d`.
+/// The package version, with the commit as build metadata if it is known: `1.2.3-dev+1a2b3c4d`.
 pub fn version() -> &'static str {
     VERSION_WITH_COMMIT.get().map_or(PACKAGE_VERSION, String::as_str)
 }

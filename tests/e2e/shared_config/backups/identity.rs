@@ -189,7 +189,7 @@ fn new_hosts_that_have_met_each_other_all_learn_the_origin() {
 }
 
 #[test]
-#[ignore = "release: needs root and earlier releases"]
+#[ignore = "release: needs root and the previous release"]
 fn previous_release_joins_as_a_new_host_but_not_as_a_former_member() {
     let requirements = [&REQUIREMENTS[..], &[Requirement::EarlierReleases]].concat();
     let Some(_permit) = acquire_permit(&requirements) else { return };

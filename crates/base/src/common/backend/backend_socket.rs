@@ -4,7 +4,7 @@ use std::fmt;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
-use super::released_unix_names;
+use super::library_unix_names;
 use crate::common::addr::{BackendAddr, Endpoint};
 use crate::common::id::stable_hash;
 
@@ -49,10 +49,10 @@ impl BackendSocket {
     }
 
     /// The address for the library API, which [`BackendAddr`] displays with the socket's name.
-    pub fn to_released(&self) -> SocketAddr {
+    pub fn to_library(&self) -> SocketAddr {
         let address = self.to_wire();
         if let BackendSocket::Unix(path) = self {
-            released_unix_names::register(address, path);
+            library_unix_names::register(address, path);
         }
         address
     }
@@ -83,7 +83,7 @@ mod tests {
     #[test]
     fn library_address_of_a_unix_socket_keeps_its_name() {
         let socket = BackendSocket::Unix("/run/b.sock".into());
-        let address = socket.to_released();
+        let address = socket.to_library();
         assert_eq!(BackendAddr(address).to_string(), "unix:/run/b.sock");
     }
 

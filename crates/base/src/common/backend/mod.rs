@@ -2,5 +2,5 @@
 
 pub mod backend_name;
 pub(super) mod backend_socket;
-pub(super) mod released_unix_names;
+pub(super) mod library_unix_names;
 pub(super) mod service;

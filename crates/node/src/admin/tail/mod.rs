@@ -96,7 +96,7 @@ impl TailService {
         filter: TailFilter,
         scope: TailScope,
     ) -> Result<Arc<Session>, CommandError> {
-        // A peer or old process of another version that does not know the reason has no such entries to lose.
+        // A peer or old process that does not know the reason has no such entries to lose.
         if scope == TailScope::Cluster {
             filter_check::check_reason(&filter)?;
         }

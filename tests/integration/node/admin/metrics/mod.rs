@@ -1,6 +1,6 @@
 //! The names, types, labels and zero-valued series of `/metrics` are a released interface.
 //!
-//! The files in `metrics/` were recorded from version 0.2.0. A line with a value must match
+//! The files in `metrics/` list the series that must stay. A line with a value must match
 //! exactly, and a line without one matches any value. New metrics need not be added.
 
 use std::collections::BTreeSet;
