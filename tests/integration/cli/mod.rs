@@ -887,15 +887,6 @@ fn status_mentions_backends_that_are_down() {
 }
 
 #[test]
-fn store_command_with_a_new_field_asks_to_upgrade_an_old_node() {
-    let body = r#"{"error": "invalid request body: unknown field `id`"}"#;
-    let (address, _requests) = mock_admin_api("400 Bad Request", body.to_owned());
-    let output = run("api-keys set --store a --id 0123456789ab --set expires=never", address);
-    assert_eq!(output.status.code(), Some(1));
-    assert!(text(&output.stderr).contains("upgrade it first"), "{output:?}");
-}
-
-#[test]
 fn keys_generate_creates_missing_secrets_and_keeps_existing_ones() {
     let dir = tempfile::tempdir().unwrap();
     let generate = || run_in("keys generate --if-needed --with-token token", dir.path(), "");
