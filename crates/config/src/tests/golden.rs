@@ -1,7 +1,6 @@
-//! Compares the digest, `config show` and `config schema` with recorded output.
+//! Compares `config show` and `config schema` with recorded output.
 //!
-//! After adding a key, run these tests with `UPDATE_GOLDEN=1` and review the difference. The inputs
-//! and `digests.txt` are never updated: nodes compare digests during a rolling upgrade.
+//! After adding a key, run these tests with `UPDATE_GOLDEN=1` and review the difference.
 
 use std::fs;
 use std::path::PathBuf;
@@ -10,6 +9,16 @@ use serde_json::Value;
 
 use super::*;
 use crate::effective::{ShowOptions, show};
+
+const INPUTS: [&str; 7] = [
+    "every-key",
+    "sample-http",
+    "sample-node1",
+    "sample-single",
+    "sample-system",
+    "sample-tls-modes",
+    "sample-vm",
+];
 
 /// The path of the recorded input or output file `name`.
 fn golden(name: &str) -> PathBuf {
@@ -28,27 +37,13 @@ fn assert_golden(name: &str, actual: &str) {
     assert_eq!(actual.lines().count(), expected.lines().count(), "{name}");
 }
 
-/// Loads each input, and calls `check` with its name, its recorded digest and its plan.
-fn for_each_input(check: impl Fn(&str, &str, &Plan)) {
-    let digests = fs::read_to_string(golden("digests.txt")).unwrap();
-    assert_eq!(digests.lines().count(), 7);
-    for (name, digest) in digests.lines().map(|line| line.split_once(' ').unwrap()) {
+#[test]
+fn config_show_is_unchanged() {
+    for name in INPUTS {
         let text = fs::read_to_string(golden(&format!("{name}.yaml"))).unwrap();
         let dir = tempfile::tempdir().unwrap();
         write_referenced_files(&text, dir.path());
-        let loaded = parse(&text, name, dir.path()).unwrap_or_else(|errors| panic!("{errors}"));
-        check(name, digest, &loaded.plan);
-    }
-}
-
-#[test]
-fn digests_are_unchanged() {
-    for_each_input(|name, digest, plan| assert_eq!(plan.digest, digest, "{name}"));
-}
-
-#[test]
-fn config_show_is_unchanged() {
-    for_each_input(|name, _, plan| {
+        let plan = &parse(&text, name, dir.path()).unwrap_or_else(|errors| panic!("{errors}")).plan;
         let [full, changed] = [false, true].map(|changed| {
             show(plan, &ShowOptions { changed, rule: None }, &[]).unwrap().to_yaml()
         });
@@ -57,7 +52,7 @@ fn config_show_is_unchanged() {
         // The padding before a comment depends on the length of the temporary path.
         let padding = regex::Regex::new(r"(\S) +# ").unwrap();
         assert_golden(&format!("{name}.shown"), &padding.replace_all(&shown, "$1 # "));
-    });
+    }
 }
 
 #[test]

@@ -346,8 +346,8 @@ mod tests {
         };
         let forward = |host: &str| format!(", auth: {{ forward: \"http://{host}/\" }}");
         for (old, new, path) in [
-            ("", ", request_headers: { set: { X-A: b } }", "request_headers"),
-            (", response_headers: { add: { a: b } }", "", "response_headers"),
+            ("", ", request_headers: { set: { X-A: b } }", "request_headers.set.X-A"),
+            (", response_headers: { add: { a: b } }", "", "response_headers.add.a"),
             ("", ", strip_prefix: /api", "strip_prefix"),
             ("", ", retries: {}", "retries"),
             ("", ", http: { max_body: 1MiB }", "http.max_body"),

@@ -89,7 +89,8 @@ fn http_check_may_take_its_interval_unless_a_timeout_is_written() {
     ] {
         assert_eq!(load(keys).rules[0].pool.check.timeout.as_secs(), seconds, "{keys}");
     }
-    assert_eq!(load("type: http").digest, load("type: http, timeout: 1s").digest);
+    assert_eq!(load("type: http").digest, load("type: http, timeout: 3s").digest);
+    assert_ne!(load("type: http").digest, load("type: http, timeout: 1s").digest);
 }
 
 #[test]

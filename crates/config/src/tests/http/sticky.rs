@@ -61,7 +61,7 @@ fn implicit_and_explicit_defaults_have_same_digest() {
     let plan_for = |sticky: &str| load_rule(&format!("backends: [\"b:1\"]\n{sticky}")).plan;
     let options =
         |sticky: &str| plan_for(sticky).rules[0].http.as_ref().unwrap().options.sticky.clone();
-    let explicit = "sticky: { by: cookie, name: tg, ttl: 60m, path: /, same_site: lax }";
+    let explicit = "sticky: { by: cookie, name: tg, path: /, same_site: lax }";
     for equivalent in ["sticky: {}", "sticky: cookie", "sticky: { by: Cookie }"] {
         assert_eq!(options(equivalent), Some(StickyPlan::Cookie(default_cookie())), "{equivalent}");
         assert_eq!(plan_for(equivalent).digest, plan_for(explicit).digest, "{equivalent}");
