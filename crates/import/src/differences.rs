@@ -119,8 +119,8 @@ const KNOWN: &[(&str, Trigger, &str)] = &[
     ("compression:offload", Always,
         "backends may compress too; remove `Accept-Encoding` with `request_headers` to prevent that"),
     ("proxy_cache", Always,
-        "unlike nginx, tidegate stores the response to a request with cookies or credentials only if \
-        the backend allows it; list analytics cookies in `cache.ignore_cookies`"),
+        "as in nginx, requests with cookies or credentials share responses; if any response is \
+        personal, remove `cache.public_headers`"),
     ("proxy_cache", Always,
         "`X-Accel-Expires` can only prevent or shorten caching; to extend it, the backend must send \
         `CDN-Cache-Control`"),

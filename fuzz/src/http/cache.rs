@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use tidegate_http::cache::parse_url_pattern;
 use tidegate_http::cache::peer::message::Message;
+use tidegate_http::cache_rules::credentials::{CredentialNames, Credentials};
 use tidegate_http::cache_rules::ignored::IgnoredNames;
 use tidegate_http::cache_rules::range::{self, Selected};
 use tidegate_http::cache_rules::request::{Audience, RequestHeaders, Requester};
+use tidegate_http::cache_rules::restrictions::Restriction;
 use tidegate_http::cache_rules::storable::{Defaults, Exchange, evaluate};
 use tidegate_http::cache_rules::stored_head::StoredHead;
 use tidegate_http::cache_rules::{conditional, date, tags, vary};
@@ -49,16 +51,19 @@ fn check_storability(request: &HeaderList, head: &StoredHead) {
     let audience =
         if headers.has_authorization { Audience::Credentials } else { Audience::Anonymous };
     let requester = Requester { audience, no_store: headers.directives.no_store };
+    let credentials =
+        Credentials::read(request.iter(), &CredentialNames::default(), |_| false, |_| false);
     let exchange = Exchange {
         requester,
-        request_fields: request.iter(),
+        credentials: &credentials,
+        restriction: Restriction::NONE,
         unix_now: 946_684_800,
         status_ttl: None,
     };
     let defaults = Defaults { ttl: Duration::from_secs(60), ..Defaults::default() };
     let Ok(freshness) = evaluate(head, &exchange, &defaults) else { return };
 
-    assert!(requester.accepts(&freshness) && head.fields.get("set-cookie").is_none());
+    assert!(head.fields.get("set-cookie").is_none());
     if head.fields.get("cdn-cache-control").is_none() {
         let lines =
             head.fields.iter().filter(|field| field.name.eq_ignore_ascii_case("cache-control"));
@@ -69,7 +74,13 @@ fn check_storability(request: &HeaderList, head: &StoredHead) {
         );
     }
     freshness.usability(freshness.reported_age, &headers.directives);
-    let names = vary::header_names(head.fields.iter()).expect("a stored response has a valid Vary");
+    let names = vary::header_names(head.fields.iter(), Restriction::NONE)
+        .expect("a stored response has a valid Vary");
+    // Without the backend's permission, a request without credentials never gets this response.
+    if credentials != Credentials::default() && !freshness.allows_credentials {
+        let without_headers = vary::selection(&names, &HeaderList::EMPTY.iter());
+        assert_ne!(vary::selection(&names, &request.iter()), without_headers);
+    }
     let is_named = |name: &str| names.split(',').any(|known| name.eq_ignore_ascii_case(known));
     if request.iter().any(|field| is_named(field.name)) {
         let without_headers = vary::selection(&names, &HeaderList::EMPTY.iter());

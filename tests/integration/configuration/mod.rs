@@ -1,6 +1,5 @@
 //! The configurations in the documentation and the examples load, and links resolve.
 
-mod cache;
 mod canary;
 mod kubernetes;
 mod links;

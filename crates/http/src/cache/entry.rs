@@ -11,6 +11,7 @@ use super::blocks::allocation_size;
 use super::content::Content;
 use super::key::CacheKey;
 use super::purge::hash_tag;
+use crate::cache_rules::credentials::Credentials;
 use crate::cache_rules::directives::Directives;
 use crate::cache_rules::freshness::{Freshness, Usability};
 use crate::cache_rules::request::{Audience, Requester};
@@ -48,8 +49,8 @@ pub struct FetchedHead {
     pub freshness: Freshness,
     /// When it was fetched.
     pub times: FetchTimes,
-    /// The request headers with API keys, which select the response as if `Vary` named them.
-    pub key_headers: Option<Arc<str>>,
+    /// The result of [`vary::header_names`].
+    pub vary: String,
 }
 
 /// When the requests for a response were sent to a backend, possibly by another node.
@@ -82,7 +83,7 @@ pub struct Entry {
     /// See [`FetchTimes::body`].
     pub body_fetched_at: Instant,
     pub(super) context: Box<[u8]>,
-    /// The result of [`vary::header_names`], and the [`FetchedHead::key_headers`] that apply.
+    /// The result of [`vary::header_names`].
     pub(super) vary: Box<str>,
     /// The result of [`vary::selection`] for the request that fetched it.
     pub(super) selection: Box<[u8]>,
@@ -108,18 +109,11 @@ pub struct Entry {
 impl Entry {
     /// Creates the entry for a response to a request with `key` and these backend `request` headers.
     pub(super) fn new(
-        FetchedHead { head, freshness, times, key_headers }: FetchedHead,
+        FetchedHead { head, freshness, times, vary }: FetchedHead,
         key: &CacheKey,
         request: &Fields<'_>,
         account: &MemoryAccount,
     ) -> Entry {
-        let mut vary = vary::header_names(head.fields.iter()).unwrap_or_default();
-        // A response that may be personal must not be shared between different API keys.
-        for name in key_headers.iter().flat_map(|names| names.split(',')) {
-            if freshness.may_be_personal && vary.split(',').all(|known| known != name) {
-                vary.extend([if vary.is_empty() { "" } else { "," }, name]);
-            }
-        }
         let selection = vary::selection(&vary, request);
         let tags: Box<[u64]> = tags(head.fields.iter()).map(hash_tag).collect();
         // The extra 16 bytes are the reference counts of an `Arc`.
@@ -261,6 +255,12 @@ impl Entry {
     /// The request headers that select this response, joined by commas.
     pub fn vary(&self) -> &str {
         &self.vary
+    }
+
+    /// Whether a request that selects this response may get it despite its `credentials`.
+    #[inline]
+    pub fn admits(&self, credentials: &Credentials) -> bool {
+        credentials.conflict(&self.freshness, &self.vary).is_none()
     }
 
     /// Whether the response is the variant for these backend `request` headers.

@@ -12,6 +12,7 @@ use quick_cache::sync::Cache;
 use tidegate_base::common::stable_hash;
 
 use super::key::CacheKey;
+use crate::cache_rules::credentials::Credentials;
 use crate::cache_rules::freshness::is_error_status;
 use crate::cache_rules::request::is_condition_or_range;
 use crate::cache_rules::storable::Uncacheable;
@@ -45,13 +46,13 @@ pub struct RequestProfile {
 
 impl RequestProfile {
     /// Summarizes the backend `request` headers as hashes, so that similar requests can be
-    /// recognized. `key_headers` are the names of the API key headers, joined by commas.
-    pub fn new(request: Fields<'_>, key_headers: &str) -> Self {
-        let is_personal = request.clone().any(|field| identifies_client(field.name, key_headers));
+    /// recognized.
+    pub fn new(request: Fields<'_>, credentials: &Credentials) -> Self {
+        let is_personal = request.clone().any(|field| credentials.is_cookie_or_key(field.name));
         let mut profile = RequestProfile { is_personal, values: 0, names: 0, client_kind: 0 };
         for field in request {
             let is_relevant = if is_personal {
-                identifies_client(field.name, key_headers)
+                credentials.is_cookie_or_key(field.name)
             } else {
                 !varies_between_requests(field.name)
             };
@@ -72,11 +73,6 @@ impl RequestProfile {
     fn client_kind_bit(self) -> u64 {
         1 << (self.client_kind % 64)
     }
-}
-
-/// Whether the header `name` carries cookies, or is one of the comma-separated `key_headers`.
-fn identifies_client(name: &str, key_headers: &str) -> bool {
-    key_headers.split(',').any(|known| is_alias(name, known)) || is_alias(name, "cookie")
 }
 
 /// Whether the header `name` can differ between one client's requests for the same content.

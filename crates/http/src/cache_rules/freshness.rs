@@ -18,8 +18,10 @@ pub struct Freshness {
     pub stale_if_error: Duration,
     /// Whether a client may ask for the response after its lifetime, with `max-stale`.
     pub allows_max_stale: bool,
-    /// Whether the response may be shared with requests that have `Authorization`.
+    /// The backend has marked the response as the same for all clients, whatever their credentials.
     pub allows_credentials: bool,
+    /// The response has a directive that RFC 9111 requires for requests with `Authorization`.
+    pub allows_authorization: bool,
     /// The lifetime is the route's `default_ttl`, which counts from the arrival of the response.
     pub is_default: bool,
     /// The backend has not allowed sharing, either with `public` or with a lifetime of its own.

@@ -1,7 +1,8 @@
 //! The rules of a shared HTTP cache (RFC 9111), without storage or I/O.
 //!
 //! ```text
-//!   request ── request ─▶ Requester ─┐
+//!   request ── request, credentials ─┐
+//!   route ──── restrictions ─────────┤
 //!   response ─ directives, date ─────┴─ storable ─▶ Freshness, or why it is Uncacheable
 //!   stored response + request ─ vary, freshness, conditional, range ─▶ the response to send
 //! ```
@@ -9,12 +10,14 @@
 //! A malformed header never fails a request. It is ignored, or it makes the response stale.
 
 pub mod conditional;
+pub mod credentials;
 pub mod date;
 pub mod directives;
 pub mod freshness;
 pub mod ignored;
 pub mod range;
 pub mod request;
+pub mod restrictions;
 pub mod status;
 pub mod storable;
 pub mod stored_head;

@@ -3,7 +3,6 @@
 use serde::{Deserialize, Serialize};
 
 use super::directives::Directives;
-use super::freshness::Freshness;
 use super::values;
 use crate::forward::client::Origin;
 use crate::message::Field;
@@ -30,7 +29,7 @@ const URL_HEADERS: [&str; 11] = [
 /// What the backend learns about the client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Audience {
-    /// Nothing that the cache knows of.
+    /// Nothing, or only a cookie or an API key.
     #[default]
     Anonymous,
     /// The client's `Authorization` header.
@@ -46,15 +45,6 @@ pub struct Requester {
     pub audience: Audience,
     /// The request has the `no-store` directive.
     pub no_store: bool,
-}
-
-impl Requester {
-    /// Whether this request may get a stored response. A backend might respond differently to a
-    /// client with credentials, unless it has marked the response as shared.
-    #[inline]
-    pub fn accepts(&self, freshness: &Freshness) -> bool {
-        self.audience != Audience::Credentials || freshness.allows_credentials
-    }
 }
 
 /// The caching headers of a request.

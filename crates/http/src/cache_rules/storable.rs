@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use super::credentials::{CredentialKind, Credentials};
 use super::directives::{Directives, delta_seconds};
 use super::freshness::{Freshness, is_error_status};
 use super::request::{Audience, Requester};
+use super::restrictions::Restriction;
 use super::stored_head::StoredHead;
 use super::{date, parse_digits, values, vary};
 use crate::message::head::elements;
@@ -51,6 +53,8 @@ uncacheable! {
     Range = "range": "the request has a `Range` header, so the response may be partial",
     NoStore = "no_store": "the response has the `no-store` directive or `X-Accel-Expires: 0`",
     Private = "private": "the response has the `private` directive",
+    RoutePrivate = "route_private":
+        "the route's `response_headers` marks the response `private` or `no-store`",
     SetCookie = "set_cookie": "the response sets a cookie",
     VaryAll = "vary_all":
         "`Vary` is `*`, is invalid, or names credentials that the backend does not receive",
@@ -63,7 +67,9 @@ uncacheable! {
     NoLifetime = "no_lifetime":
         "the response has no `max-age`, `s-maxage` or `Expires`, and `default_ttl` does not apply",
     Cookie = "cookie":
-        "the request has cookies, and the response has neither a lifetime of its own nor `public`",
+        "the request has cookies, and the response is not marked `public`",
+    Credentials = "credentials":
+        "the request has a credential such as an API key, and the response is not marked `public`",
     EventStream = "event_stream": "the response is an event stream",
     Trailers = "trailers": "the response has trailers",
     Expired = "expired": "the response is already stale, and has no `ETag` to revalidate it with",
@@ -79,8 +85,10 @@ uncacheable! {
 pub struct Exchange<'a> {
     /// The properties of the client's request.
     pub requester: Requester,
-    /// The request headers as the backend received them.
-    pub request_fields: Fields<'a>,
+    /// The credentials that the backend received.
+    pub credentials: &'a Credentials,
+    /// The route's restriction for the response's status.
+    pub restriction: &'a Restriction,
     /// When the response arrived, in Unix seconds.
     pub unix_now: u64,
     /// The lifetime that the route lists for the response's status. It replaces [`Defaults::ttl`].
@@ -100,7 +108,7 @@ pub fn evaluate(
     let targeted = Directives::from_cdn_cache_control(fields());
     let mut directives = targeted.unwrap_or_else(|| Directives::from_cache_control(fields()));
     directives.add_cdn_restrictions(fields(), targeted.is_some());
-    let allows_credentials = check_shareable(head, &directives, exchange.requester)?;
+    let vary = check_shareable(head, &directives, exchange)?;
     // `CDN-Cache-Control` addresses this cache, so it outranks a header that is meant for nginx.
     let accel_limit =
         if targeted.is_none() { accel_lifetime(head, exchange.unix_now) } else { None };
@@ -127,13 +135,11 @@ pub fn evaluate(
     // make these safe to share, because a validator need not differ between users.
     let has_own_lifetime = stated_lifetime.is_some() && !lifetime.is_zero();
     let may_be_personal = !has_own_lifetime && !directives.public;
-    if may_be_personal {
-        if exchange.requester.audience == Audience::Credentials {
-            return Err(Uncacheable::Authorization);
-        }
-        if exchange.request_fields.clone().value_of("cookie").is_some() {
-            return Err(Uncacheable::Cookie);
-        }
+    let addresses_shared_caches =
+        has_own_lifetime && (directives.s_maxage.is_some() || targeted.is_some());
+    // The route's `private` is then meant for the caches behind this one.
+    if exchange.restriction.is_private && !addresses_shared_caches {
+        return Err(Uncacheable::RoutePrivate);
     }
     let forbids_stale =
         directives.no_cache || directives.must_revalidate || directives.proxy_revalidate;
@@ -157,10 +163,18 @@ pub fn evaluate(
         ),
         stale_if_error: stale_window(directives.stale_if_error, defaults.stale_if_error),
         allows_max_stale: allows_implicit_stale,
-        allows_credentials,
+        allows_credentials: directives.public || addresses_shared_caches,
+        allows_authorization: directives.public
+            || has_own_lifetime && (directives.s_maxage.is_some() || directives.must_revalidate),
         is_default: stated_lifetime.is_none() && !lifetime.is_zero(),
         may_be_personal,
     };
+    match exchange.credentials.conflict(&freshness, &vary) {
+        Some(CredentialKind::Authorization) => return Err(Uncacheable::Authorization),
+        Some(CredentialKind::Cookie) => return Err(Uncacheable::Cookie),
+        Some(CredentialKind::OtherHeader) => return Err(Uncacheable::Credentials),
+        None => {}
+    }
     let longest_window = freshness.stale_while_revalidate.max(freshness.stale_if_error);
     // A modification date does not tell apart the pages that different users get in one second.
     let can_revalidate = head.fields.get("etag").is_some()
@@ -171,16 +185,15 @@ pub fn evaluate(
     Ok(freshness)
 }
 
-/// Checks that the response may be sent to other clients. Returns whether that includes clients with
-/// credentials.
+/// Checks that the response may be sent to other clients. Returns the names by which it varies.
 fn check_shareable(
     head: &StoredHead,
     directives: &Directives,
-    requester: Requester,
-) -> Result<bool, Uncacheable> {
+    exchange: &Exchange<'_>,
+) -> Result<String, Uncacheable> {
     let has = |name: &str| head.fields.get(name).is_some();
-    let allows_credentials =
-        directives.public || directives.must_revalidate || directives.s_maxage.is_some();
+    let requester = exchange.requester;
+    let vary = vary::header_names(head.fields.iter(), exchange.restriction);
     let is_storable_status = is_storable_status(head.status)
         && (!directives.must_understand || is_understood_status(head.status));
     Err(match requester.audience {
@@ -189,12 +202,11 @@ fn check_shareable(
         _ if directives.no_store && !directives.must_understand => Uncacheable::NoStore,
         _ if directives.private => Uncacheable::Private,
         _ if has("set-cookie") || has("set-cookie2") => Uncacheable::SetCookie,
-        _ if vary::header_names(head.fields.iter()).is_none() => Uncacheable::VaryAll,
+        _ if vary.is_none() => Uncacheable::VaryAll,
         _ if is_event_stream(head.fields.iter()) => Uncacheable::EventStream,
-        Audience::Credentials if !allows_credentials => Uncacheable::Authorization,
         Audience::Identified if !directives.public => Uncacheable::NotPublic,
         _ if requester.no_store => Uncacheable::RequestNoStore,
-        _ => return Ok(allows_credentials),
+        _ => return Ok(vary.unwrap_or_default()),
     })
 }
 

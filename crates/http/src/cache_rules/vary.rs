@@ -1,6 +1,7 @@
 //! Selects among the responses for one URL by the request headers that `Vary` names
 //! (RFC 9111, section 4.1).
 
+use super::restrictions::Restriction;
 use super::values;
 use crate::message::field_name::{is_alias, is_token};
 use crate::message::head::elements;
@@ -13,17 +14,20 @@ const CASELESS_LISTS: [&str; 3] = ["accept-encoding", "accept-language", "accept
 /// Headers that are not lists, so that the whitespace around a comma is significant.
 const OPAQUE_HEADERS: [&str; 4] = ["cookie", "authorization", "user-agent", "referer"];
 
-/// The names in all `Vary` lines of a response: lowercase, sorted and joined by commas. Returns
-/// `None` if no other request can match, because of `*` or an invalid name.
+/// The names in all `Vary` lines of a response and in its route's `restriction`: lowercase, sorted
+/// and joined by commas. Returns `None` if no other request can match, because of `*` or an invalid
+/// name.
 ///
 /// An encoded response always varies by `Accept-Encoding`, which many backends fail to state.
-pub fn header_names(response: Fields<'_>) -> Option<String> {
+pub fn header_names(response: Fields<'_>, restriction: &Restriction) -> Option<String> {
     let mut names = Vec::new();
     if response.clone().value_of("content-encoding").is_some() {
         names.push("accept-encoding".to_owned());
     }
-    for name in values(response, "vary").flat_map(elements).filter(|name| !name.is_empty()) {
-        let name = std::str::from_utf8(name).ok()?;
+    let listed = values(response, "vary").flat_map(elements).filter(|name| !name.is_empty());
+    let listed = listed.map(|name| std::str::from_utf8(name).ok());
+    for name in listed.chain(restriction.vary.iter().map(|name| Some(name.as_str()))) {
+        let name = name?;
         if !is_token(name) || name == "*" {
             return None;
         }

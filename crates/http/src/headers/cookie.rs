@@ -58,10 +58,7 @@ pub fn write_filtered(
 ) {
     out.add_if(field.name, |out| {
         let start = out.len();
-        let cookies = field.value.split(|byte| *byte == b';');
-        let remaining =
-            cookies.filter(|cookie| !split_cookie(cookie).is_some_and(|(name, _)| is_hidden(name)));
-        for (index, cookie) in remaining.enumerate() {
+        for (index, cookie) in remaining_cookies(field.value, &is_hidden).enumerate() {
             if index > 0 {
                 out.push(b';');
             }
@@ -69,6 +66,20 @@ pub fn write_filtered(
         }
         out[start..].iter().any(|byte| !b" \t;".contains(byte))
     });
+}
+
+/// Whether [`write_filtered`] would write anything.
+pub fn forwards_any_cookie(field: &Field<'_>, is_hidden: impl Fn(&[u8]) -> bool) -> bool {
+    remaining_cookies(field.value, is_hidden).any(|cookie| !cookie.trim_ascii().is_empty())
+}
+
+/// The parts of a `Cookie` value without the cookies that `is_hidden` selects by name.
+fn remaining_cookies(
+    value: &[u8],
+    is_hidden: impl Fn(&[u8]) -> bool,
+) -> impl Iterator<Item = &[u8]> {
+    let cookies = value.split(|byte| *byte == b';');
+    cookies.filter(move |cookie| !split_cookie(cookie).is_some_and(|(name, _)| is_hidden(name)))
 }
 
 /// Which cross-site requests include a cookie.

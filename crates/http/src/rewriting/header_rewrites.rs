@@ -25,6 +25,8 @@ pub struct Replacement {
     regex: ValueRegex,
     /// The variables are the groups of `regex`.
     with: ExtendedTemplate<usize>,
+    /// The source text of `with`.
+    with_text: String,
 }
 
 impl HeaderRewrites {
@@ -68,12 +70,18 @@ impl Replacement {
         if with.as_bytes().windows(2).any(|pair| matches!(pair, [b'$' | b'\\', b'1'..=b'9'])) {
             return Err("groups are written as `{1}`, not as `$1` or `\\1`".to_owned());
         }
+        let with_text = with.to_owned();
         let with = ExtendedTemplate::parse(with, |name| name.parse::<usize>().ok());
         let with = with.map_err(|error| error.to_string())?.for_header(name);
         if let Some(group) = with.variables().find(|group| **group >= regex.0.captures_len()) {
             return Err(format!("`regex` has no group {group}"));
         }
-        Ok(Replacement { name: name.to_owned(), regex, with })
+        Ok(Replacement { name: name.to_owned(), regex, with, with_text })
+    }
+
+    /// The name of the header, and the template that replaces each match.
+    pub fn written_header(&self) -> (&str, &str) {
+        (&self.name, &self.with_text)
     }
 
     /// Replaces every match in `value`. Returns `None` if nothing matches, or if the result grows

@@ -30,7 +30,15 @@ pub(super) fn add(route: &mut Value, scope: &Scope<'_>, output: &mut Output) {
         return;
     }
     output.note_differences(zone);
-    route["cache"] = json!({ "enabled": true, "default_ttl": lifetimes(scope, output) });
+    // nginx's cache disregards a request's credentials, and the headers that `add_header` writes.
+    route["cache"] = json!({
+        "enabled": true,
+        "default_ttl": lifetimes(scope, output),
+        "public_headers": ["*"],
+    });
+    if scope.all("add_header").iter().any(|directive| restricts_sharing(directive)) {
+        route["cache"]["ignore_response_headers"] = true.into();
+    }
     if let Some(stale) = scope.get("proxy_cache_use_stale")
         && !stale.has("off")
     {
@@ -51,6 +59,11 @@ pub(super) fn add(route: &mut Value, scope: &Scope<'_>, output: &mut Output) {
             "`request_headers` identifies the client, so only `public` responses are stored",
         ));
     }
+}
+
+/// Whether tidegate's cache could take a restriction from the header that `add_header` writes.
+fn restricts_sharing(add_header: &Directive) -> bool {
+    is_listed("cache-control cdn-cache-control vary", &add_header.arg(0).to_ascii_lowercase())
 }
 
 /// Whether a cache key consists only of parts of the URL, all of which tidegate's key contains.

@@ -54,9 +54,15 @@ fn shared_settings_appear_once() {
 fn a_cache_explains_cookies_and_stays_shared() {
     let yaml = complete(nginx::import, &format!("proxy_cache a; include proxy_params; {NGINX}"));
     assert!(
-        yaml.contains("ignore_cookies") && yaml.contains("X-Real-IP") && !yaml.contains("{client}"),
+        yaml.contains("public_headers: [")
+            && yaml.contains("X-Real-IP")
+            && !yaml.contains("{client}"),
         "{yaml}"
     );
+    assert!(!yaml.contains("ignore_response_headers"), "{yaml}");
+    let private = format!("proxy_cache a; add_header Cache-Control private; {NGINX}");
+    let yaml = complete(nginx::import, &private);
+    assert!(yaml.contains("ignore_response_headers: true"), "{yaml}");
 }
 
 #[test]

@@ -30,7 +30,7 @@ async fn start_origin(gate: Arc<Semaphore>) -> Backend {
                 gate.acquire().await.unwrap().forget();
             }
             let headers = match path {
-                "/page" => {
+                "/page" | "/a/../page" => {
                     "Cache-Control: max-age=3600\r\nVary: Cookie\r\nETag: \"v1\"\r\n\
                      Cache-Tag: news, a\u{202e}b\r\nLast-Modified: Mon, 01 Jan 2024 00:00:00 GMT"
                 }

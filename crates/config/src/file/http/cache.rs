@@ -22,6 +22,8 @@ section! {
         scope: CacheScope = CacheScope::Node => optional(CacheScope::KIND);
         ignore_query: Items<String> => optional(List(&Text(ignored_name)));
         ignore_cookies: Items<String> => optional(List(&Text(ignored_name)));
+        public_headers: Items<String> => optional(List(&Text(ignored_name)));
+        ignore_response_headers: bool => optional(Bool);
         wait_timeout: Option<Scalar<Duration>> => optional(TIMEOUT);
     }
 }
@@ -73,7 +75,7 @@ fn storable_status(text: &str) -> Result<(), Problem> {
     }
 }
 
-/// Checks the name of a query parameter or cookie that the cache ignores. It may end with `*`.
+/// Checks the name of a query parameter, cookie or header that the cache ignores. It may end with `*`.
 /// Booleans and regular expressions are rejected, because they would be read as literal names.
 fn ignored_name(text: &str) -> Result<(), Problem> {
     if ["true", "false", "on", "off"].iter().any(|word| text.eq_ignore_ascii_case(word)) {

@@ -79,9 +79,6 @@ fn cluster_scope_needs_an_address_and_keys() {
 
 #[test]
 fn features_that_the_cache_cannot_honor_restrict_it_with_a_warning() {
-    let edits = "response_headers: { set: { Cache-Control: private } }";
-    let loaded = load_rule(&format!("backends: [\"b:1\"]\ncache: true\n{edits}"));
-    assert!(loaded.warnings[0].message.contains("does not see the `Cache-Control`"));
     let loaded = load_rule("backends: [\"b:1\"]\nsticky: cookie\ncache: { scope: cluster }");
     assert!(loaded.warnings[0].message.contains("coalesced per node"), "{:?}", loaded.warnings);
     assert!(
@@ -95,6 +92,23 @@ fn features_that_the_cache_cannot_honor_restrict_it_with_a_warning() {
             .unwrap()
             .is_cluster_wide
     );
+}
+
+#[test]
+fn response_headers_restrict_the_cache_by_status_without_a_warning() {
+    let edits = "response_headers: { add: { Vary: 'X-A, Accept-Encoding' }, \
+                 by_status: [{ status: 404, set: { Cache-Control: no-store } }], \
+                 replace: [{ name: Vary, regex: '(.+)', with: '{1}, X-B' }] }";
+    let restrictions = |cache: &str| {
+        let loaded = load_rule(&format!("backends: [\"b:1\"]\ncache: {cache}\n{edits}"));
+        assert_eq!(loaded.warnings, []);
+        let options = &loaded.plan.rules[0].http.as_ref().unwrap().options;
+        options.cache.clone().unwrap().restrictions
+    };
+    let honored = restrictions("true");
+    assert_eq!([200, 404].map(|status| honored.for_status(status).is_private), [false, true]);
+    assert_eq!(Vec::from_iter(&honored.for_status(200).vary), ["x-a", "x-b"]);
+    assert_eq!(*restrictions("{ ignore_response_headers: true }"), Default::default());
 }
 
 #[test]

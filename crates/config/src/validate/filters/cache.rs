@@ -1,17 +1,15 @@
 //! Validation of `cache:`.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidegate_http::cache_rules::directives::Directives;
 use tidegate_http::cache_rules::ignored::IgnoredNames;
 use tidegate_http::cache_rules::storable::Defaults;
-use tidegate_proxy::plan::http_plan::{CacheSettings, Group, HeaderEdits, StatusEdits};
+use tidegate_proxy::plan::http_plan::{CacheSettings, Group};
 use tidegate_proxy::upstream::PoolPlan;
 
-use crate::error::quote;
-use crate::file::{self, Cache, CacheScope, DefaultTtl, File, Items, LimitKey};
+use super::cache_privacy::{ResponseChanges, RuleHeaders};
+use crate::file::{Cache, CacheScope, DefaultTtl, File, Items};
 use crate::validate::Diagnostics;
 use crate::validate::context::RuleContext;
 use crate::validate::route_context::RouteContext;
@@ -23,16 +21,12 @@ pub(super) struct CacheContext {
     pub(super) max_size: u64,
     /// The node is in a cluster, but other nodes cannot fetch from it.
     lacks_cache_addr: bool,
-    /// See [`CacheSettings::key_headers`].
-    key_headers: Option<Arc<str>>,
-    /// The lowercase names of the headers that select a route. Each route has its own responses.
-    matched_headers: BTreeSet<String>,
+    headers: RuleHeaders,
 }
 
 /// The properties of a route, or of the rule's own backends, that limit its use of the cache.
 pub(super) struct Restrictions<'a> {
-    pub(super) response_headers: &'a HeaderEdits,
-    pub(super) headers_by_status: &'a [StatusEdits],
+    pub(super) response_changes: ResponseChanges<'a>,
     pub(super) has_authorization: bool,
     pub(super) is_sticky: bool,
     pub(super) sends_proxy_header: bool,
@@ -59,13 +53,10 @@ impl CacheContext {
             file.cluster.as_ref().is_some_and(|cluster| cluster.cache_addr.is_none())
                 && diagnostics.positions.has("cluster")
                 && !diagnostics.positions.is_rejected("cluster.cache_addr");
-        let routes = context.rule.all_routes();
-        let matched_headers = routes.flat_map(|route| route.matches.headers.keys());
         let cache = CacheContext {
             max_size: max_size.max(MIN_SIZE),
             lacks_cache_addr,
-            key_headers: key_headers(context.rule),
-            matched_headers: matched_headers.map(|name| name.to_ascii_lowercase()).collect(),
+            headers: RuleHeaders::new(file, context.rule),
         };
         if let Some(config) = config {
             cache.check(config, context, diagnostics);
@@ -177,23 +168,6 @@ impl CacheContext {
                            client's sticky session or PROXY header";
             diagnostics.warn(field, message, "write `scope: node` in the `cache` section");
         }
-        // An error is rarely stored, so `no-store` only for errors is no mistake.
-        let successes =
-            restrictions.headers_by_status.iter().find(|entry| entry.statuses.contains(&200));
-        let edits = successes.map_or(restrictions.response_headers, |entry| &entry.edits);
-        if let Some((name, _)) =
-            edits.set.iter().chain(&edits.add).find(|edit| self.restricts_caching(edit))
-        {
-            let message = format!(
-                "the cache does not see the {} that `response_headers` writes, and shares the responses anyway",
-                quote(name)
-            );
-            diagnostics.warn(
-                field,
-                message,
-                "send the header from the backend, or write `cache: false` here",
-            );
-        }
         let default_max_object = Cache::DEFAULT_MAX_OBJECT.min(self.max_size / 4);
         let (ttl, status_ttls) = match &config.default_ttl {
             DefaultTtl::Single(ttl) => (ttl.0, None),
@@ -204,7 +178,9 @@ impl CacheContext {
                 (Duration::ZERO, Some(Arc::new(ttls.collect())))
             }
         };
-        let has_default_ttl = !ttl.is_zero() || status_ttls.is_some();
+        let credential_names = self.headers.credential_names(config);
+        let route_restrictions =
+            self.headers.restrictions(config, &restrictions.response_changes, &credential_names);
         Some(CacheSettings {
             max_object: config.max_object.as_ref().map_or(default_max_object, |size| size.0.0),
             defaults: Defaults {
@@ -215,44 +191,14 @@ impl CacheContext {
             is_cluster_wide: config.scope == CacheScope::Cluster && !is_bound_to_client,
             has_cluster_scope: config.scope == CacheScope::Cluster,
             honors_client_directives: config.client_directives,
-            key_headers: if has_default_ttl { self.key_headers.clone() } else { None },
+            credential_names: Arc::new(credential_names),
+            restrictions: Arc::new(route_restrictions),
             status_ttls,
             ignored_query: ignored_names(&config.ignore_query),
             ignored_cookies: ignored_names(&config.ignore_cookies),
             wait_timeout: config.wait_timeout.as_ref().map(|timeout| timeout.0),
         })
     }
-
-    /// Whether a response header tells shared caches to separate clients that this cache does not.
-    fn restricts_caching(&self, (name, value): &(String, String)) -> bool {
-        if name.eq_ignore_ascii_case("vary") {
-            let mut names = value.split(',').map(|name| name.trim().to_ascii_lowercase());
-            // An encoded response always varies by `Accept-Encoding`.
-            return names
-                .any(|name| name != "accept-encoding" && !self.matched_headers.contains(&name));
-        }
-        let mut directives = Directives::default();
-        directives.add_line(value.as_bytes());
-        name.eq_ignore_ascii_case("cache-control") && (directives.private || directives.no_store)
-    }
-}
-
-/// The headers by which the rate limits of `rule` and of its routes count, joined by commas.
-fn key_headers(rule: &file::Rule) -> Option<Arc<str>> {
-    let route_limits = rule.all_routes().flat_map(|route| route.rate_limit.iter());
-    let limits = rule.rate_limit.iter().chain(route_limits).chain(rule.shared_limits.values());
-    let mut names = BTreeSet::new();
-    for limit in limits.flatten() {
-        for part in limit.key.parts() {
-            if let LimitKey::Header(name) = part {
-                names.insert(name.as_str());
-            }
-        }
-    }
-    if names.is_empty() {
-        return None;
-    }
-    Some(Vec::from_iter(names).join(",").into())
 }
 
 fn ignored_names(names: &Items<String>) -> Option<Arc<IgnoredNames>> {

@@ -4,6 +4,7 @@ mod ambiguity;
 mod auth_loops;
 mod auto_ban;
 mod cache;
+mod cache_privacy;
 mod cdn;
 mod client_cert;
 mod cors;
@@ -27,6 +28,7 @@ use tidegate_proxy::upstream::PoolPlan;
 
 pub(super) use self::auto_ban::exemptions as ban_exemptions;
 use self::cache::{CacheContext, Restrictions};
+use self::cache_privacy::ResponseChanges;
 pub(super) use self::lost_barriers::is_barrier;
 pub(super) use self::rewrites::rewrite;
 use super::Diagnostics;
@@ -74,10 +76,15 @@ impl FilterPlanner {
         diagnostics: &mut Diagnostics<'_>,
     ) -> HttpOptions {
         let rule = context.rule;
+        let header_rewrites =
+            header_rewrites::plan(&rule.response_headers, None, context, diagnostics);
         let restrictions = Restrictions {
-            response_headers,
+            response_changes: ResponseChanges {
+                edits: response_headers,
+                by_status: &options.headers_by_status,
+                rewrites: header_rewrites.as_deref(),
+            },
             has_authorization: rule.authorization.is_some(),
-            headers_by_status: &options.headers_by_status,
             is_sticky: options.sticky.is_some(),
             sends_proxy_header: pool.send_proxy.is_some(),
         };
@@ -102,12 +109,7 @@ impl FilterPlanner {
             rewrites_responses: rewrites::responses_for_rule(context, diagnostics),
             required_headers: cdn::required_headers(context, diagnostics),
             client_ip_header: cdn::client_ip_header(context, diagnostics),
-            header_rewrites: header_rewrites::plan(
-                &rule.response_headers,
-                None,
-                context,
-                diagnostics,
-            ),
+            header_rewrites,
             auto_bans: auto_ban::plans(&rule.auto_ban, &self.ban_exemptions, context, diagnostics),
             fair_by: fair_queue::key(&rule.fair_by),
             queue_priority: fair_queue::priority(rule.queue_priority, options.queue_priority),
@@ -133,12 +135,18 @@ impl FilterPlanner {
         let RouteContext { config, position: context, inherited, .. } = route;
         let base = &inherited.http.options;
         let groups = inputs.action.groups();
+        let edits = &config.response_headers;
+        let header_rewrites =
+            header_rewrites::plan(edits, base.header_rewrites.as_ref(), context, diagnostics);
         let restrictions = Restrictions {
-            response_headers: inputs.response_headers,
+            response_changes: ResponseChanges {
+                edits: inputs.response_headers,
+                by_status: &options.headers_by_status,
+                rewrites: header_rewrites.as_deref(),
+            },
             has_authorization: config.authorization.is_some()
                 || inherited.parent.is_some_and(|parent| parent.config.authorization.is_some())
                 || context.rule.authorization.is_some(),
-            headers_by_status: &options.headers_by_status,
             is_sticky: options.sticky.is_some(),
             sends_proxy_header: groups.iter().any(|group| group.pool.send_proxy.is_some()),
         };
@@ -149,7 +157,6 @@ impl FilterPlanner {
             context,
             diagnostics,
         ));
-        let edits = &config.response_headers;
         let options = HttpOptions {
             cors: cors::plan(config.cors.as_ref(), base.cors.as_ref(), edits, context, diagnostics),
             cache: self.cache.for_route(groups, &restrictions, route, diagnostics),
@@ -168,12 +175,7 @@ impl FilterPlanner {
                 route,
                 diagnostics,
             ),
-            header_rewrites: header_rewrites::plan(
-                edits,
-                base.header_rewrites.as_ref(),
-                context,
-                diagnostics,
-            ),
+            header_rewrites,
             auto_bans,
             fair_by: fair_queue::key(&config.fair_by).or_else(|| base.fair_by.clone()),
             queue_priority: fair_queue::priority(config.queue_priority, base.queue_priority),

@@ -23,6 +23,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
+use crate::cache_rules::credentials::Credentials;
 use crate::cache_rules::request::Requester;
 use crate::message::Framing;
 use crate::message::header_list::HeaderList;
@@ -97,6 +98,10 @@ pub struct PeerRequest {
     pub context: Vec<u8>,
     /// Decides whether the response may be stored.
     pub requester: Requester,
+    /// Decides which stored responses the request may get. A node that omits it has another
+    /// `route_digest`, and is declined.
+    #[serde(default)]
+    pub credentials: Credentials,
     /// The client, for load balancing.
     pub client: SocketAddr,
     /// The result of `hash_by`, which replaces the client in consistent hashing.

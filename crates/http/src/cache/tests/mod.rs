@@ -13,7 +13,9 @@ use tidegate_base::common::time;
 
 use super::*;
 use crate::cache_rules::freshness::Freshness;
+use crate::cache_rules::restrictions::Restriction;
 use crate::cache_rules::tests::{fields, head, seconds};
+use crate::cache_rules::vary;
 
 const MIB: u64 = 1 << 20;
 
@@ -51,12 +53,9 @@ impl Request<'_> {
     /// Completes `fill`, which started at `fetched_at`, with these response `headers`.
     fn complete(self, fill: &Fill, fetched_at: Instant, headers: &str, length: usize) {
         let freshness = Freshness { lifetime: seconds(60), ..Freshness::default() };
-        let fetched = FetchedHead {
-            head: head(200, headers),
-            freshness,
-            times: fetched_at.into(),
-            key_headers: None,
-        };
+        let head = head(200, headers);
+        let vary = vary::header_names(head.fields.iter(), Restriction::NONE).unwrap();
+        let fetched = FetchedHead { head, freshness, times: fetched_at.into(), vary };
         let request = fields(self.1);
         let entry = fill.new_entry(fetched, &self.key(), &request.iter());
         let (writer, _) = fill.new_body(Some(length as u64));

@@ -6,6 +6,7 @@ mod storing;
 
 use std::time::Duration;
 
+use super::restrictions::Restriction;
 use super::stored_head::StoredHead;
 use crate::message::Field;
 use crate::message::header_list::HeaderList;

@@ -11,7 +11,7 @@ use crate::forward::client::{Connection, Origin, Scheme};
 const MODIFIED: &str = "Sat, 01 Jan 2000 00:00:00 GMT";
 
 fn is_same_variant(vary: &str, one: &str, other: &str) -> bool {
-    let names = vary::header_names(fields(vary).iter()).unwrap();
+    let names = vary::header_names(fields(vary).iter(), Restriction::NONE).unwrap();
     vary::selection(&names, &fields(one).iter()) == vary::selection(&names, &fields(other).iter())
 }
 

@@ -1,6 +1,7 @@
 //! Which responses are stored, and for how long.
 
 use super::*;
+use crate::cache_rules::credentials::{CredentialNames, Credentials};
 use crate::cache_rules::directives::Directives;
 use crate::cache_rules::freshness::{Freshness, Usability};
 use crate::cache_rules::request::{Audience, Requester};
@@ -14,6 +15,8 @@ struct Case {
     requester: Requester,
     request: &'static str,
     defaults: Defaults,
+    names: CredentialNames,
+    restriction: Restriction,
 }
 
 impl Case {
@@ -21,7 +24,8 @@ impl Case {
         let request = fields(self.request);
         let exchange = Exchange {
             requester: self.requester,
-            request_fields: request.iter(),
+            credentials: &Credentials::read(request.iter(), &self.names, |_| false, |_| false),
+            restriction: &self.restriction,
             unix_now: NOW,
             status_ttl: None,
         };
@@ -97,11 +101,74 @@ fn private_and_useless_responses_are_not_stored() {
 fn response_to_an_identified_client_needs_explicit_permission() {
     let case =
         |audience| Case { requester: Requester { audience, no_store: false }, ..Case::default() };
-    let (credentials, identified) = (case(Audience::Credentials), case(Audience::Identified));
+    let credentials = Case { request: "Authorization: a", ..case(Audience::Credentials) };
+    let identified = case(Audience::Identified);
     assert_eq!(credentials.lifetime("Cache-Control: max-age=5"), Err(Uncacheable::Authorization));
     assert_eq!(credentials.lifetime("Cache-Control: s-maxage=5"), Ok(5));
     assert_eq!(identified.lifetime("Cache-Control: s-maxage=5"), Err(Uncacheable::NotPublic));
     assert_eq!(identified.lifetime("Cache-Control: max-age=5, public"), Ok(5));
+}
+
+#[test]
+fn response_to_credentials_needs_permission_or_vary() {
+    use Uncacheable::{Authorization, Cookie};
+    let defaults = Defaults { ttl: seconds(5), ..Defaults::default() };
+    // The columns tell whether a request with a cookie, an API key or `Authorization` may share.
+    for (headers, expected) in [
+        ("", [false, false, false]),
+        ("Cache-Control: max-age=5", [false, false, false]),
+        ("Cache-Control: max-age=5, must-revalidate", [false, false, false]),
+        ("CDN-Cache-Control: stale-if-error=5", [false, false, false]),
+        ("Cache-Control: public", [true, true, true]),
+        ("Cache-Control: s-maxage=5", [true, true, true]),
+        ("CDN-Cache-Control: max-age=5", [true, true, false]),
+        ("Cache-Control: max-age=5|Vary: Cookie", [true, false, false]),
+        ("Cache-Control: max-age=5|Vary: X-Api-Key, Authorization", [false, true, false]),
+        ("Cache-Control: max-age=5, must-revalidate|Vary: Authorization", [false, false, true]),
+        ("Vary: Cookie, X-Api-Key, Authorization", [false, true, false]),
+    ] {
+        let requests = [
+            ("Cookie: a=1", Cookie),
+            ("X_Api_Key: a", Uncacheable::Credentials),
+            ("Authorization: a", Authorization),
+        ];
+        for ((request, reason), is_stored) in requests.into_iter().zip(expected) {
+            let result = Case { request, defaults, ..Case::default() }.lifetime(headers);
+            assert_eq!(result, if is_stored { Ok(5) } else { Err(reason) }, "{request} {headers}");
+        }
+    }
+    let both = Case { request: "Cookie: a=1|X-Api-Key: a", ..Case::default() };
+    let result = both.lifetime("Cache-Control: max-age=5|Vary: Cookie");
+    assert_eq!(result, Err(Uncacheable::Credentials));
+}
+
+#[test]
+fn configuration_adds_and_exempts_credential_headers() {
+    let listed = ["X-Tenant", "User-Agent", "X-Forwarded-For"];
+    for (request, is_stored) in [
+        ("x-tenant: a", false),
+        ("X-Auth-Token: a", false),
+        ("Cookie: nameless", false),
+        ("Cookie: ;", true),
+        ("User-Agent: a|X-Forwarded-For: b|Sec-Fetch-Mode: c", true),
+        ("X-Session-Region: a", true),
+    ] {
+        let names = CredentialNames::new(listed, ["X-SESSION-*"]);
+        let result =
+            Case { request, names, ..Case::default() }.lifetime("Cache-Control: max-age=5");
+        assert_eq!(result.is_ok(), is_stored, "{request}");
+    }
+}
+
+#[test]
+fn private_route_stores_only_responses_that_address_shared_caches() {
+    let mut case = Case::default();
+    case.restriction.add_header("Cache-Control", "no-store");
+    assert_eq!(case.lifetime("Cache-Control: public, max-age=5"), Err(Uncacheable::RoutePrivate));
+    assert_eq!(case.lifetime("Cache-Control: s-maxage=5"), Ok(5));
+    assert_eq!(case.lifetime("CDN-Cache-Control: max-age=5"), Ok(5));
+    case.restriction.add_header("Vary", "*");
+    assert_eq!(case.lifetime("Cache-Control: s-maxage=5"), Err(Uncacheable::VaryAll));
 }
 
 #[test]
@@ -130,7 +197,7 @@ fn validator_alone_does_not_make_a_personal_response_storable() {
     let headers = "Cache-Control: s-maxage=0, must-revalidate|ETag: \"v1\"";
     let requester = Requester { audience: Audience::Credentials, no_store: false };
     assert_eq!(
-        Case { requester, ..Case::default() }.lifetime(headers),
+        Case { requester, request: "Authorization: a", ..Case::default() }.lifetime(headers),
         Err(Uncacheable::Authorization)
     );
     let with_cookie = Case { request: "Cookie: session=1", ..Case::default() };

@@ -34,8 +34,16 @@ pub(super) fn hint(response: &UncacheableResponse) -> &'static str {
             "make the backend send `Cache-Control: max-age=SECONDS`, or set `cache.default_ttl`"
         }
         Uncacheable::Cookie => {
-            "if all users get the same response, make the backend send `max-age` or `public`, \
+            "if all users get the same response, make the backend send `Cache-Control: public`, \
              or set `cache.ignore_cookies`"
+        }
+        Uncacheable::Credentials => {
+            "if all clients get the same response, make the backend send `Cache-Control: public`, \
+             or list the header in `cache.public_headers`"
+        }
+        Uncacheable::RoutePrivate => {
+            "if all clients get the same response, make the backend send `s-maxage` or \
+             `CDN-Cache-Control`, or set `cache.ignore_response_headers`"
         }
         Uncacheable::EventStream => "nothing needs fixing; each client gets its own stream",
         Uncacheable::Trailers => "make the backend send these fields as headers",

@@ -13,7 +13,7 @@ use tidegate_net::prefetch;
 use tidegate_net::tls::TlsMode;
 use tidegate_proxy::http::{RouteMirror, RuleCache};
 use tidegate_proxy::otlp::SecretValues;
-use tidegate_proxy::plan::http_plan::{HttpPlan, RoutePlan};
+use tidegate_proxy::plan::http_plan::{CookiePlan, HttpPlan, RoutePlan, StickyPlan};
 use tidegate_proxy::{HttpPlanError, HttpRule, Route, RouteParts, Rule, RuleSpec};
 
 use super::auth::Authenticators;
@@ -83,6 +83,7 @@ pub(super) fn build(
             .cloned()
             .unwrap_or_else(|| deps.caches.new_store(max_size)),
         node: Arc::clone(&deps.caches),
+        sticky_cookies: sticky_cookies(http),
         has_client_certificates: plan.tls.as_ref().is_some_and(
             |tls| matches!(&tls.mode, TlsMode::Terminate(terminate) if terminate.clients.is_some()),
         ),
@@ -106,6 +107,17 @@ fn share_parent_limits(http: &HttpPlan, parts: &mut [RouteParts]) {
         parts[index].parent_caps = parts[parent.index].caps.clone();
         parts[index].parent_pacers = parts[parent.index].client_pacers.clone();
     }
+}
+
+/// The sticky cookies of a rule and of its routes, once for each name.
+fn sticky_cookies(http: &HttpPlan) -> Arc<[CookiePlan]> {
+    let mut by_name = HashMap::new();
+    for options in http.all_options() {
+        if let Some(StickyPlan::Cookie(plan)) = &options.sticky {
+            by_name.insert(&plan.name, plan);
+        }
+    }
+    by_name.into_values().cloned().collect()
 }
 
 fn cache_digests(rule: &HttpRule) -> HashSet<u64> {

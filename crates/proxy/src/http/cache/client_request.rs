@@ -3,6 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use tidegate_http::cache::{CacheKey, KeyPrefix, resource_url};
+use tidegate_http::cache_rules::credentials::Credentials;
 use tidegate_http::cache_rules::directives::Directives;
 use tidegate_http::cache_rules::request::{Audience, RequestHeaders, Requester, write_url_headers};
 use tidegate_http::cache_rules::status::ForwardReason;
@@ -78,6 +79,22 @@ pub(super) fn cache_key(request: &Request, route: &Route, cache: &RouteCache) ->
     CacheKey { url, context }
 }
 
+/// The client's credentials that a fill would send to the backend. Headers that the route writes are
+/// the same for all clients, or else the route [identifies them](RouteCache::identifies_clients).
+pub(super) fn credentials(request: &Request, route: &Route, cache: &RouteCache) -> Credentials {
+    let is_withheld = |name: &str| {
+        if request.origin().trusted {
+            route.trusted_edits.replaces(name)
+        } else {
+            route.request_edits.edits.replaces(name)
+        }
+    };
+    let names = &cache.settings.credential_names;
+    Credentials::read(request.head.fields(), names, is_withheld, |name| {
+        cache.is_harmless_cookie(name)
+    })
+}
+
 /// Describes the client for the cache: how it is authenticated, and whether storing the response to
 /// its request is forbidden.
 pub(super) fn requester(
@@ -87,7 +104,9 @@ pub(super) fn requester(
     headers: &RequestHeaders,
 ) -> Requester {
     let forwards_authorization = headers.has_authorization && request.forwards_authorization(route);
-    let audience = match forwards_authorization {
+    let is_credential =
+        forwards_authorization && cache.settings.credential_names.contains("authorization");
+    let audience = match is_credential {
         _ if cache.identifies_clients => Audience::Identified,
         true => Audience::Credentials,
         false => Audience::Anonymous,
@@ -134,6 +153,7 @@ pub(super) fn fill_request(
         settings: cache.settings.clone(),
         key,
         requester,
+        credentials: credentials(request, route, cache),
         head,
         profile: OnceLock::new(),
         started_at: request.started_at,

@@ -158,7 +158,7 @@ pub(super) fn stale_for_error(request: &FillRequest) -> Option<CachedResponse> {
     let now = time::now();
     let stored = request.find_stored(now)?;
     let usability = stored.entry.usability(now, &Directives::default());
-    let is_usable = request.requester.accepts(&stored.entry.freshness)
+    let is_usable = stored.entry.admits(&request.credentials)
         && matches!(usability, Usability::WhileRevalidating | Usability::OnError);
     let source = (CacheResult::Stale, Some(ForwardReason::Stale));
     is_usable

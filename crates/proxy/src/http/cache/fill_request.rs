@@ -8,6 +8,7 @@ use tidegate_base::common::memory::MemoryAccount;
 use tidegate_base::common::{ClientAddr, time};
 use tidegate_http::cache::peer::CacheNode;
 use tidegate_http::cache::{CacheKey, KeyPrefix, RequestProfile, Store, Stored};
+use tidegate_http::cache_rules::credentials::Credentials;
 use tidegate_http::cache_rules::freshness::Freshness;
 use tidegate_http::cache_rules::request::{Audience, Requester};
 use tidegate_http::cache_rules::storable::{Exchange, Uncacheable, evaluate};
@@ -39,6 +40,7 @@ pub(super) struct FillRequest {
     pub(super) settings: CacheSettings,
     pub(super) key: CacheKey,
     pub(super) requester: Requester,
+    pub(super) credentials: Credentials,
     pub(super) head: BackendHead,
     /// Set on first use, because a hit that is sent slowly rarely needs it.
     pub(super) profile: OnceLock<RequestProfile>,
@@ -70,8 +72,7 @@ impl FillRequest {
     }
 
     pub(super) fn profile(&self) -> RequestProfile {
-        let key_headers = self.settings.key_headers.as_deref().unwrap_or_default();
-        *self.profile.get_or_init(|| RequestProfile::new(self.fields(), key_headers))
+        *self.profile.get_or_init(|| RequestProfile::new(self.fields(), &self.credentials))
     }
 
     /// Whether the request has cookies, credentials or an API key.
@@ -107,19 +108,25 @@ impl FillRequest {
         let status_ttls = self.settings.status_ttls.as_ref();
         let exchange = Exchange {
             requester: self.requester,
-            request_fields: self.fields(),
+            credentials: &self.credentials,
+            restriction: self.settings.restrictions.for_status(head.status),
             unix_now: time::unix_ms() / 1000,
             status_ttl: status_ttls.and_then(|ttls| ttls.get(&head.status).copied()),
         };
         let freshness = evaluate(head, &exchange, &self.settings.defaults)?;
         // Variants are selected by the backend's headers, in which all users would look alike.
         if let Some(auth) = &self.route.options.auth
-            && let Some(names) = vary::header_names(head.fields.iter())
+            && let Some(names) = self.vary(head)
             && names.split_terminator(',').any(|name| self.hides_credentials_in(name, auth))
         {
             return Err(Uncacheable::VaryAll);
         }
         Ok(freshness)
+    }
+
+    /// The request headers by which the response `head` varies on this route.
+    pub(super) fn vary(&self, head: &StoredHead) -> Option<String> {
+        vary::header_names(head.fields.iter(), self.settings.restrictions.for_status(head.status))
     }
 
     /// The stored response for this request, whatever its age.

@@ -107,6 +107,7 @@ fn peer_request(sink: &FillSink, route_digest: u64, trace: Option<&Trace>) -> Pe
         url: request.key.url.clone(),
         context: request.key.context.clone(),
         requester: request.requester,
+        credentials: request.credentials.clone(),
         client: request.client.0,
         hash_key: request.hash_key,
         path: request.head.path.clone(),

@@ -154,6 +154,7 @@ fn fill_request(
         settings: cache.settings.clone(),
         key: CacheKey { url: fetch.url, context: fetch.context },
         requester: fetch.requester,
+        credentials: fetch.credentials,
         head: BackendHead { path: fetch.path, query: fetch.query, fields: fetch.fields },
         profile: OnceLock::new(),
         started_at,

@@ -5,7 +5,7 @@ use tidegate_http::cache_rules::directives::Directives;
 use tidegate_http::cache_rules::freshness::Usability;
 use tidegate_http::cache_rules::request::{RequestHeaders, Requester};
 
-use super::client_request::{bypass_reason, cache_key, honored_directives, requester};
+use super::client_request::{bypass_reason, cache_key, credentials, honored_directives, requester};
 use super::signed::can_fetch_whole;
 use crate::http::request::Request;
 use crate::http::route::Route;
@@ -45,7 +45,7 @@ pub(in crate::http) fn preview(
     let entry = (resource.iter().flat_map(|resource| resource.variants()))
         .map(|stored| &stored.entry)
         .find(|entry| *entry.context() == *key.context && entry.is_selected_by(&head.fields.iter()))
-        .filter(|entry| requester.accepts(&entry.freshness));
+        .filter(|entry| entry.admits(&credentials(request, route, cache)));
     let (directives, now) = (honored_directives(cache, &headers), time::now());
     let can_fill = can_fetch_whole(&head, route, request.is_head);
     let requester = Requester { no_store: requester.no_store || !can_fill, ..requester };

@@ -79,7 +79,7 @@ pub(super) async fn resolve(request: &Arc<FillRequest>, lookup: &Lookup) -> Reso
         if round > MAX_ROUNDS {
             found = None;
         }
-        let usable = found.as_ref().filter(|stored| requester.accepts(&stored.entry.freshness));
+        let usable = found.as_ref().filter(|stored| stored.entry.admits(&request.credentials));
         if let Some(response) = usable.and_then(|stored| use_stored(request, lookup, stored, now)) {
             return Resolution::Found(Box::new(response));
         }
@@ -229,7 +229,7 @@ async fn wait_for_fill(
     }
     let is_usable = is_usable_now || entry.freshness.is_reusable();
     let (body, has_all_data) = match body {
-        _ if !is_usable || !request.requester.accepts(&entry.freshness) => (None, false),
+        _ if !is_usable || !entry.admits(&request.credentials) => (None, false),
         SharedBody::Complete(content) => (Some(Body::Complete(content)), true),
         SharedBody::Streaming(stream) => {
             (stream.join().map(Body::Streaming), stream.has_all_data())

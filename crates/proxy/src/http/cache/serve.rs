@@ -16,7 +16,8 @@ use tidegate_http::message::{Framing, Version};
 use tokio::time::timeout_at;
 
 use super::client_request::{
-    backend_head, bypass_reason, cache_key, fill_request, honored_directives, requester,
+    backend_head, bypass_reason, cache_key, credentials, fill_request, honored_directives,
+    requester,
 };
 use super::deliver::deliver;
 use super::fill::{self, Leader};
@@ -85,18 +86,18 @@ fn find_fresh(
 ) -> Result<CachedResponse, (Arc<FillRequest>, Box<Lookup>)> {
     let (request, now) = (&*cx.request, time::now());
     let key = cache_key(request, route, cache);
-    let requester = requester(request, route, cache, headers);
     let directives = honored_directives(cache, headers);
     let encode_head = || backend_head(cx, route);
     let head = OnceCell::new();
     if let Some(resource) = cache.store.get(&key.url)
         && let Some(stored) =
             resource.select(&key.context, || head.get_or_init(encode_head).fields.iter(), now)
-        && requester.accepts(&stored.entry.freshness)
+        && stored.entry.admits(&credentials(request, route, cache))
         && stored.entry.usability(now, &directives) == Usability::Fresh
     {
         return Ok(CachedResponse::from_store(stored, CacheResult::Hit, now));
     }
+    let requester = requester(request, route, cache, headers);
     let head = head.into_inner().unwrap_or_else(encode_head);
     let lookup = Lookup {
         directives,

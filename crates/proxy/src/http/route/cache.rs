@@ -7,7 +7,7 @@ use tidegate_http::cache::{Caches, RouteCounters, Store};
 use tidegate_http::template::has_placeholder;
 use tidegate_http::uri::path::PathMatching;
 
-use crate::plan::http_plan::{CacheSettings, RouteMatch, RoutePlan};
+use crate::plan::http_plan::{CacheSettings, CookiePlan, RouteMatch, RoutePlan};
 
 /// The cache that the routes of a rule share.
 #[derive(Clone, Debug)]
@@ -18,6 +18,8 @@ pub struct RuleCache {
     pub node: Arc<Caches>,
     /// Whether the rule requests client certificates.
     pub has_client_certificates: bool,
+    /// The sticky cookies that the rule's routes set, once for each name.
+    pub sticky_cookies: Arc<[CookiePlan]>,
 }
 
 /// A route's use of its rule's cache.
@@ -38,6 +40,7 @@ pub struct RouteCache {
     /// Whether the route has `rewrite_responses`.
     pub rewrites_responses: bool,
     pub(in crate::http) node: Arc<Caches>,
+    sticky_cookies: Arc<[CookiePlan]>,
 }
 
 impl RouteCache {
@@ -68,7 +71,8 @@ impl RouteCache {
         if options.path_matching == PathMatching::Decoded {
             relevant += " decoded";
         }
-        relevant += settings.key_headers.as_deref().unwrap_or_default();
+        // A response that was stored under weaker privacy rules may be personal.
+        relevant += &format!(" {} {:?}", settings.credential_names.id(), settings.restrictions);
         if let Some(ttls) = &settings.status_ttls {
             relevant += &format!(" ttl {ttls:?}");
         }
@@ -87,7 +91,14 @@ impl RouteCache {
             identifies_clients,
             rewrites_responses: options.rewrites_responses,
             node: Arc::clone(&rule.node),
+            sticky_cookies: Arc::clone(&rule.sticky_cookies),
         }
+    }
+
+    /// Whether the cookie `name` cannot identify a user, because it is ignored or is a sticky cookie.
+    pub(in crate::http) fn is_harmless_cookie(&self, name: &[u8]) -> bool {
+        self.settings.ignored_cookies.as_ref().is_some_and(|ignored| ignored.contains(name))
+            || self.sticky_cookies.iter().any(|plan| plan.is_sticky_cookie(name))
     }
 }
 

@@ -487,6 +487,11 @@ impl Binding {
 }
 
 impl CookiePlan {
+    /// Whether a route with this plan could have set the cookie `name`.
+    pub(super) fn is_sticky_cookie(&self, name: &[u8]) -> bool {
+        self.parse_scope(name).is_some() || Fingerprint::parse_name(name, &self.name).is_some()
+    }
+
     /// The number, name and encrypted value of each sticky cookie in `fields`.
     fn sticky_cookies<'f>(
         &self,

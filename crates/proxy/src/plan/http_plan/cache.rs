@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidegate_http::cache_rules::credentials::CredentialNames;
 use tidegate_http::cache_rules::ignored::IgnoredNames;
+use tidegate_http::cache_rules::restrictions::RouteRestrictions;
 use tidegate_http::cache_rules::storable::Defaults;
 
 /// The `cache:` section of a route.
@@ -21,8 +23,10 @@ pub struct CacheSettings {
     pub has_cluster_scope: bool,
     /// Whether a request can demand a newer response, or accept a stale one.
     pub honors_client_directives: bool,
-    /// With `default_ttl`, the headers by which the rule's rate limits count, joined by commas.
-    pub key_headers: Option<Arc<str>>,
+    /// The request headers that carry credentials.
+    pub credential_names: Arc<CredentialNames>,
+    /// The route's own limits on sharing responses.
+    pub restrictions: Arc<RouteRestrictions>,
     /// `default_ttl`, if it is given per status.
     pub status_ttls: Option<Arc<BTreeMap<u16, Duration>>>,
     /// The query parameters that are removed from the key and from fills.

@@ -88,6 +88,8 @@ async fn stored_responses_decide_the_verdict() {
     };
     let plain = request(&["Connection: close"]);
     let only_cached = request(&["Connection: close", "Cache-Control: only-if-cached"]);
+    let with_cookie =
+        request(&["Connection: close", "Cache-Control: only-if-cached", "Cookie: a=1"]);
     let bypassing = request(&["Connection: close", "If-Match: *"]);
     let predict = async |request| json!(explain(&node, request).await);
     let real_status = async |request: &ExplainRequest| {
@@ -97,6 +99,8 @@ async fn stored_responses_decide_the_verdict() {
     assert_eq!(real_status(&only_cached).await, 504);
     assert_eq!(real_status(&plain).await, 200);
     wait_until("it is stored", || async { real_status(&only_cached).await == 200 }).await;
+    assert_eq!(predict(&with_cookie).await["status"], 504);
+    assert_eq!(real_status(&with_cookie).await, 504);
 
     let drain = json!({ "backend": backend.address });
     admin(&node).run_command(CommandKind::Drain, &drain).await.unwrap();

@@ -179,7 +179,7 @@ async fn stalled_body_does_not_block_its_url() {
 
 /// Responds to one request, which must serve all `clients`.
 async fn assert_one_fetch_serves(site: &Site, clients: Vec<Pending>) {
-    site.origin.next().await.respond(200, FRESH, "shared").await;
+    site.origin.next().await.respond(200, "Cache-Control: public, max-age=600", "shared").await;
     for client in clients {
         assert_eq!(client.complete().await.text(), "shared");
     }
@@ -193,6 +193,7 @@ async fn private_response_does_not_end_coalescing_for_other_clients() {
         ("GET /a", &["Cookie: id=1", "Cookie: id=2"][..], ""),
         ("GET /b", &["Cookie: id=1", "Cookie: id=1"], "Cookie: analytics=1"),
         ("GET /c", &["X-Token: 1", "X-Token: 2"], ""),
+        ("GET /e", &["X-Team: 1", "X-Team: 2"], ""),
         ("GET /d", &["User-Agent: crawler", "User-Agent: monitor"], "User-Agent: browser"),
     ] {
         for user in users {

@@ -4,6 +4,7 @@
 mod client;
 mod cluster;
 mod coalescing;
+mod credentials;
 mod ignored;
 mod privacy;
 mod serving;

@@ -191,26 +191,6 @@ async fn punctuation_mistake_does_not_hide_a_restriction() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn default_ttl_keeps_the_responses_of_api_keys_apart() {
-    let limit = "{ key: [client, \"header:X-Key\"], limit: 100, window: 1m }";
-    let route =
-        |keys| format!("routes: [{{ match: {{ path_prefix: / }}, backends: [ORIGIN], {keys} }}]");
-    for limits in [
-        format!("rate_limit: {limit}"),
-        route(format!("rate_limit: {limit}")),
-        format!("shared_limits: {{ a: {limit} }}, {}", route("use_limits: [a]".into())),
-    ] {
-        let site = Site::start(&format!("cache: {{ default_ttl: 10m }}, {limits}")).await;
-        for key in ["X-Key: ann", "X-Key: bob", "X_Key: eve", ""] {
-            site.miss("GET /me", key, ("", key)).await;
-            assert_eq!(site.hit("GET /me", key).await.text(), key);
-        }
-        site.miss("GET /logo", "X-Key: ann", ("Cache-Control: public", "logo")).await;
-        site.hit("GET /logo", "X-Key: bob").await;
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn name_of_an_extension_is_not_a_restriction() {
     let site = Site::start("cache: true").await;
     for extension in ["x-private-ext", "no-store-remote", "edge-max-age=0"] {
@@ -285,7 +265,6 @@ crate::support::http3_gateway::also_over_http3!(
     client_address_in_a_header_makes_responses_personal,
     hit_does_not_repeat_another_requests_id,
     response_to_a_range_is_not_stored_whatever_its_status,
-    default_ttl_keeps_the_responses_of_api_keys_apart,
     required_header_protects_stored_responses_and_preflights,
     header_rewrites_apply_once_to_each_response,
     header_edits_follow_the_status_that_the_client_gets,

@@ -151,7 +151,7 @@ async fn stale_response_covers_for_every_timeout() {
 async fn unstored_response_from_a_working_backend_ends_stale_use() {
     for setting in ["stale_if_error", "stale_while_revalidate"] {
         let site = Site::start(&format!("cache: {{ default_ttl: 10s, {setting}: 10m }}")).await;
-        site.miss("GET /a", "", ("Age: 20", "old")).await;
+        site.miss("GET /a", "", ("Cache-Control: public|Age: 20", "old")).await;
         wait_until("it is stored", || async {
             metric(&site.node, &["cache_responses"]).await == 1
         })

@@ -49,7 +49,7 @@ pub(super) async fn writes(site: &mut Site<'_>) -> Vec<Count> {
 /// Returns the body that the client receives while the backend serves `version`.
 async fn read(site: &mut Site<'_>, node: usize, page: usize, version: &str) -> String {
     site.send_with(node, page, "GET", "");
-    complete(site, 200, "Cache-Control: max-age=600", version).await
+    complete(site, 200, "Cache-Control: public, max-age=600", version).await
 }
 
 async fn write(site: &mut Site<'_>, page: usize, method: &str, status: u16) {

@@ -358,8 +358,8 @@ impl FillSink {
     }
 
     fn new_entry(&self, head: StoredHead, freshness: Freshness, times: FetchTimes) -> Arc<Entry> {
-        let key_headers = self.request.settings.key_headers.clone();
-        let fetched = FetchedHead { head, freshness, times, key_headers };
+        let vary = self.request.vary(&head).unwrap_or_default();
+        let fetched = FetchedHead { head, freshness, times, vary };
         let entry = self.fill.new_entry(fetched, &self.request.key, &self.request.fields());
         entry.record_arrival(times.arrival.unwrap_or_else(time::now));
         entry

@@ -181,6 +181,20 @@ impl CacheCluster {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn owner_does_not_give_an_anonymous_response_to_a_request_with_credentials() {
+    let cluster = CacheCluster::start(&["", ""]).await;
+    let path = cluster.fetch_through_owner(FRESH).await;
+    for credentials in ["Cookie: id=ann", "X-Api-Key: ann"] {
+        let client =
+            Pending::start(cluster.nodes[0].address(8001), &format!("GET {path}"), credentials);
+        assert_eq!(cluster.complete(client, (FRESH, "Ann")).await.text(), "Ann");
+        for node in [0, 1] {
+            assert_eq!(cluster.get(node, &path, (FRESH, "new")).await.text(), "old");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn cluster_fetches_a_response_once_and_purges_it_everywhere() {
     let cluster = CacheCluster::start(&["", "", ""]).await;
     let path = cluster.remote_path();

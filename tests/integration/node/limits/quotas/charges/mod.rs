@@ -228,9 +228,9 @@ async fn client_cannot_hide_the_cost_with_compression_or_a_range() {
 #[tokio::test(flavor = "multi_thread")]
 async fn cache_fills_are_charged_and_hits_and_revalidations_refunded() {
     let backend = http_backend(|head| match path(head) {
-        "/fresh" => response("Cache-Control: max-age=600\r\n", &usage(30)),
+        "/fresh" => response("Cache-Control: public, max-age=600\r\n", &usage(30)),
         _ if head.contains("\"v\"") => "HTTP/1.1 304 Not Modified\r\nETag: \"v\"\r\n\r\n".into(),
-        _ => response("Cache-Control: max-age=0\r\nETag: \"v\"\r\n", &usage(5)),
+        _ => response("Cache-Control: public, max-age=0\r\nETag: \"v\"\r\n", &usage(5)),
     })
     .await;
     let node = start(&metered_rule(&backend, JSON, ", cache: true")).await;
@@ -244,7 +244,7 @@ async fn cache_fills_are_charged_and_hits_and_revalidations_refunded() {
 #[tokio::test(flavor = "multi_thread")]
 async fn range_request_does_not_fill_the_cache_for_free() {
     let backend = http_backend(|head| {
-        let headers = "Cache-Control: max-age=600\r\nETag: \"v\"\r\n";
+        let headers = "Cache-Control: public, max-age=600\r\nETag: \"v\"\r\n";
         match header(head, "Range") {
             Some(_) => {
                 response(&format!("{headers}Content-Range: bytes 0-0/2\r\nX-Cost: 1\r\n"), "a")
