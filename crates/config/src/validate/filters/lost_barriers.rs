@@ -5,60 +5,13 @@ use std::collections::{BTreeMap, HashSet};
 
 use tidegate_http::route::{Bypass, Exceptions, MatchPlan, takeovers};
 use tidegate_proxy::http::Protections;
-use tidegate_proxy::plan::http_plan::{
-    ClosedOverlaps, HttpPlan, PathMatch, RouteAction, RoutePlan,
-};
+use tidegate_proxy::plan::http_plan::{ClosedOverlaps, HttpPlan, RoutePlan};
 
+use super::barriers::{Barrier, DENIAL, find_barrier, is_denial, keeps_path};
 use super::site_overlaps::{SiteRoutes, describe_paths};
 use super::{Diagnostics, RouteRecord};
 use crate::error::quote;
 use crate::syntax::positions::Positions;
-
-/// A protection that decides who may send a request.
-struct Barrier {
-    /// The name from [`Protections::all_missing_from`].
-    name: &'static str,
-    /// A route that has one of these keys has made its own decision. Errors refer to the first key,
-    /// which tells the importer what to write.
-    stated_by: &'static [&'static str],
-    /// Like `stated_by`, for a site. A site that only blocks some clients admits all others, which
-    /// may be unintended.
-    stated_in_site_by: &'static [&'static str],
-    opt_out: &'static str,
-}
-
-const AUTH: Barrier = Barrier {
-    name: "`auth`",
-    stated_by: &["auth"],
-    stated_in_site_by: &["auth"],
-    opt_out: "auth: { enabled: false }",
-};
-const ACCESS: Barrier = Barrier {
-    name: "`access`",
-    stated_by: &["access", "match.client"],
-    stated_in_site_by: &["access.allow", "match.client"],
-    opt_out: r#"access: { allow: ["0.0.0.0/0", "::/0"] }"#,
-};
-/// A fixed 401, 403 or 404 acts like an access list that denies every client.
-const DENIAL: Barrier = Barrier { name: "`respond`", ..ACCESS };
-
-static BARRIERS: [Barrier; 5] = [
-    AUTH,
-    Barrier {
-        name: "`require_claims`",
-        stated_by: &["auth", "require_claims"],
-        stated_in_site_by: &["auth", "require_claims"],
-        ..AUTH
-    },
-    ACCESS,
-    Barrier {
-        name: "`authorization`",
-        stated_by: &["authorization"],
-        stated_in_site_by: &["authorization"],
-        opt_out: "authorization: { default: allow }",
-    },
-    DENIAL,
-];
 
 /// The routes of a rule, with their barriers.
 pub(super) struct Barriers<'a> {
@@ -172,7 +125,15 @@ impl Barriers<'_> {
     fn is_default_response(&self, barrier: &Barrier, winner: usize, protected: usize) -> bool {
         let (parent, other) = (self.route_of(winner).parent, self.route_of(protected));
         let is_parent = parent.is_some_and(|parent| parent.index == self.route_indexes[protected]);
-        barrier.name == DENIAL.name && (is_parent || other.is_catch_all())
+        let (host, path) = (&self.plans[winner].host, &self.plans[winner].path);
+        let has_same_path = self.plans[protected]
+            == MatchPlan {
+                host: host.clone(),
+                path: path.clone(),
+                matching: self.plans[winner].matching,
+                ..MatchPlan::default()
+            };
+        barrier.name == DENIAL.name && (is_parent || has_same_path || other.is_catch_all())
     }
 
     /// Whether the plan `protected` serves all remaining hosts, and its barrier is not meant for the
@@ -199,39 +160,6 @@ impl Barriers<'_> {
 /// The barriers of each route of `http`.
 pub(super) fn of_routes(http: &HttpPlan) -> Vec<Protections> {
     http.routes.iter().map(|route| Protections::barriers_of(route, http.parent_of(route))).collect()
-}
-
-/// Whether [`Barriers::check`] covers the protection `name` of `route`.
-pub(in crate::validate) fn is_barrier(name: &str, route: &RoutePlan) -> bool {
-    find_barrier(name, route).is_some()
-}
-
-/// Whether a route redirects `/app` to `/app/`, and so exposes nothing.
-pub(super) fn only_adds_slash(route: &RoutePlan) -> bool {
-    match (&route.matches.paths[..], &route.action) {
-        ([PathMatch::Exact(path)], RouteAction::Redirect { to, .. }) => {
-            to.strip_suffix("/{query}") == Some(path.as_str())
-        }
-        _ => false,
-    }
-}
-
-/// Whether a route redirects to the same path, which the route that serves it can still protect.
-fn keeps_path(route: &RoutePlan) -> bool {
-    only_adds_slash(route)
-        || matches!(&route.action, RouteAction::Redirect { to, .. } if to.contains("{path}"))
-}
-
-fn find_barrier(name: &str, route: &RoutePlan) -> Option<&'static Barrier> {
-    // Other error statuses usually stand for a page that is gone or under maintenance.
-    if name == DENIAL.name && !is_denial(route) {
-        return None;
-    }
-    BARRIERS.iter().find(|barrier| barrier.name == name)
-}
-
-fn is_denial(route: &RoutePlan) -> bool {
-    matches!(route.action, RouteAction::Respond { status: 401 | 403 | 404, .. })
 }
 
 fn share_backend(route: &RoutePlan, other: &RoutePlan) -> bool {

@@ -3,6 +3,7 @@
 mod ambiguity;
 mod auth_loops;
 mod auto_ban;
+mod barriers;
 mod cache;
 mod cache_privacy;
 mod cdn;
@@ -27,9 +28,9 @@ use tidegate_proxy::plan::sign_in::SignInUrl;
 use tidegate_proxy::upstream::PoolPlan;
 
 pub(super) use self::auto_ban::exemptions as ban_exemptions;
+pub(super) use self::barriers::is_barrier;
 use self::cache::{CacheContext, Restrictions};
 use self::cache_privacy::ResponseChanges;
-pub(super) use self::lost_barriers::is_barrier;
 pub(super) use self::rewrites::rewrite;
 use super::Diagnostics;
 use super::context::{FileContext, RuleContext};

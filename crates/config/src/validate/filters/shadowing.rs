@@ -6,7 +6,8 @@ use tidegate_http::route::{Bypass, MatchPlan, PathPattern, bypasses};
 use tidegate_proxy::http::{Protections, match_plans};
 use tidegate_proxy::plan::http_plan::{ClosedOverlaps, HttpPlan, PathMatch, RoutePlan};
 
-use super::lost_barriers::{self, Barriers, is_barrier, only_adds_slash};
+use super::barriers::{is_barrier, only_adds_slash};
+use super::lost_barriers::{self, Barriers};
 use super::site_overlaps::{SiteRoutes, describe_paths};
 use super::{Diagnostics, RouteRecord};
 use crate::error::quote;

@@ -7,7 +7,7 @@ use tidegate_http::route::{Bypass, Exceptions, MatchPlan, takeovers};
 use tidegate_proxy::http::Protections;
 use tidegate_proxy::plan::http_plan::HttpPlan;
 
-use super::lost_barriers::{is_barrier, only_adds_slash};
+use super::barriers::{is_barrier, only_adds_slash};
 use super::{Diagnostics, RouteRecord};
 use crate::error::quote;
 use crate::syntax::positions::Positions;

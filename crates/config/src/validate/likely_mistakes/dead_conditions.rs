@@ -1,4 +1,4 @@
-//! Reports the conditions that no real request meets, such as `path_prefix: /admin/*`. On a route
+//! Reports the conditions that no real request meets, such as `path: /users/{id}`. On a route
 //! that restricts access they are errors, because its requests go to another route unchecked.
 
 use std::collections::HashMap;
@@ -55,15 +55,12 @@ mod tests {
     #[test]
     fn dead_condition_is_an_error_only_on_a_route_that_adds_a_barrier() {
         let login = "auth: { forward: 'http://auth.test/' },";
-        for condition in
-            ["path_prefix: '/admin/*'", "path: '/users/{id}'", "path_regex: ^admin", "method: ANY"]
-        {
+        for condition in ["path: '/users/{id}'", "path_regex: ^admin", "method: ANY"] {
             for (rule, route, is_error) in [
                 ("", &*format!("{login} respond: 200"), true),
                 ("", "access: { allow: [192.0.2.1] }, respond: 200", true),
                 ("", "respond: 403", true),
-                ("", "respond: 404", true),
-                ("", "respond: 410", false),
+                ("", "respond: 404", false),
                 (login, "respond: 200", false),
                 (login, "auth: { enabled: false }, respond: 200", false),
             ] {

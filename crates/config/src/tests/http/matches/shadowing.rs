@@ -122,8 +122,9 @@ fn regex_is_reported_only_if_it_lacks_the_protection() {
     let limit = "rate_limit: { limit: 5, window: 1m }";
     let repair = "{ match: { path_regex: '^/admin/.*\\.php$' }, respond: 403 },";
     for (protected, winner, earlier, count) in [
-        (narrow, wide, "", 1),
-        (narrow, wide, repair, 0),
+        (narrow, "", "", 1),
+        (narrow, "", repair, 0),
+        (narrow, wide, "", 0),
         (wide, narrow, "", 0),
         (limit, wide, "", 1),
         (limit, limit, "", 0),
@@ -247,20 +248,14 @@ fn barrier_for_all_hosts_is_lost_only_to_a_host_with_the_same_backend() {
 }
 
 #[test]
-fn path_that_is_hidden_with_404_is_protected() {
-    let routes = "{ match: { path_prefix: /metrics }, respond: 404 }, \
-                  { match: { host: a.test }, upstream: app }";
-    assert_eq!(lost_barriers(routes), ["routes[1].access"]);
-}
-
-#[test]
 fn routes_that_expose_nothing_need_no_exception() {
     let below = "{ match: { path_prefix: /a/b }, upstream: app }";
     let by_header = "{ match: { headers: { x-version: '2' } }, upstream: app }";
     for routes in [
         format!("{by_header}, {{ respond: 403 }}"),
-        "{ match: { path_regex: '^/[a-z]+$' }, upstream: app }, { respond: 404 }".to_owned(),
-        format!("{{ match: {{ path_prefix: /a }}, respond: 404, routes: [{by_header}] }}"),
+        "{ match: { path_regex: '^/[a-z]+$' }, upstream: app }, { respond: 401 }".to_owned(),
+        format!("{{ match: {{ path_prefix: /a }}, respond: 403, routes: [{by_header}] }}"),
+        "{ match: { path: /a, query: { v: '2' } }, upstream: app }, { match: { path: /a }, respond: 403 }".to_owned(),
         format!(
             "{{ match: {{ path_prefix: /a }}, access: {{ allow: [0.0.0.0/0, '::/0'] }}, upstream: app }}, {below}"
         ),
