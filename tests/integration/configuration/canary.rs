@@ -28,8 +28,13 @@ fn unprotected_route_that_only_adds_client_conditions_is_reported() {
                  {{ match: {{ {main} }}, backends: [\"b:1\"], {access} }}, \
                  {{ match: {{ {canary}, {condition} }}, backends: [\"b:2\"], {protection} }}] }}]"
             );
-            let warnings = load_text(&text).unwrap().warnings;
-            assert_eq!(warnings.len(), count, "{text}: {warnings:?}");
+            match load_text(&text) {
+                Ok(loaded) => assert_eq!((count, loaded.warnings), (0, Vec::new()), "{text}"),
+                Err(errors) => {
+                    assert_eq!(errors.matches("bypasses the `access`").count(), count, "{errors}");
+                    assert_eq!(errors.lines().count(), count, "{errors}");
+                }
+            }
         }
     }
 }

@@ -33,9 +33,17 @@ fn every_url_follows_an_edit_of_the_imported_file() {
     );
     assert!(output.status.success(), "{output:?}");
     let _kept = Server::nginx(kept, &fs::read_to_string(file).unwrap());
-    let yaml = String::from_utf8_lossy(&output.stdout)
-        .replace(&old, &new)
-        .replace("- name: app\n", &format!("- name: app\n        auth: {{ basic: {users} }}\n"));
+    let mut yaml = String::new();
+    for line in String::from_utf8_lossy(&output.stdout).replace(&old, &new).lines() {
+        yaml += &format!("{line}\n");
+        // The other routes must state that they stay public.
+        match line.strip_prefix("      - name: ") {
+            Some("app") => yaml += &format!("        auth: {{ basic: {users} }}\n"),
+            Some(_) => yaml += "        auth: { enabled: false }\n",
+            None => {}
+        }
+    }
+    let yaml = yaml.replace("\n      - { name: ", "\n      - { auth: { enabled: false }, name: ");
     let _node = Node::start(Host::local(), "imported", &yaml);
 
     let mut seen = String::new();

@@ -84,17 +84,18 @@ fn added_routes_cause_no_warnings() {
 }
 
 #[test]
-fn denied_hidden_files_cause_a_warning_only_if_a_location_exposes_them() {
+fn denied_hidden_files_need_an_exception_only_if_a_location_exposes_them() {
     let directory = temp_dir();
     let file = path_string(&directory.path().join("kept.conf"));
-    for (location, warns) in [("= /robots.txt", false), ("^~ /static/", true)] {
+    for (location, is_exposed) in [("= /robots.txt", false), ("^~ /static/", true)] {
         let site = format!(
             r"root /srv; location {location} {{ }} location ~ /\. {{ deny all; }}
             location / {{ proxy_pass http://app; }}"
         );
         let output = import(&["nginx", "--keep-nginx", &file], &site);
-        let report = check(&String::from_utf8_lossy(&output.stdout));
-        assert_eq!(report.contains("warning:"), warns, "{report}");
+        let yaml = String::from_utf8_lossy(&output.stdout);
+        assert!(!check(&yaml).contains("warning:"), "{yaml}");
+        assert_eq!(yaml.contains("access:"), is_exposed, "{yaml}");
     }
 }
 

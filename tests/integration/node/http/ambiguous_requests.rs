@@ -115,7 +115,8 @@ async fn matched_route_keeps_its_access_list_and_captures() {
     let site = Site::start(
         "routes: [{ match: { path_regex: '^/(.*)' }, rewrite: '/v2/{1}', \
          access: { deny: [127.0.0.3] }, APP }, \
-         { match: { path: /a }, rate_limit: { limit: 1, window: 30d }, APP }]",
+         { match: { path: /a }, rate_limit: { limit: 1, window: 30d }, APP, \
+         access: { allow: [0.0.0.0/0, '::/0'] } }]",
     )
     .await;
     assert!(site.send(2, "GET /a/").await.contains("GET /v2/a/ "));

@@ -111,7 +111,7 @@ async fn captures_are_encoded_again_and_prefixes_are_removed_from_the_raw_path()
 async fn the_undecoded_path_is_another_reading() {
     let routes = r"APP, routes: [
         { match: { path_regex: '^/files/[^/]+$' }, respond: 403 },
-        { match: { path_regex: '\.png$' }, APP },
+        { match: { path_regex: '\.png$' }, APP, access: { allow: [0.0.0.0/0, '::/0'] } },
         { match: { path_regex: '^/admin/my é' }, APP },
         { match: { path_prefix: /admin/open }, strip_prefix: /admin/open, APP },
         { name: admin, match: { path_prefix: /admin }, respond: 403 }]"

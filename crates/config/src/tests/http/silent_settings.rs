@@ -5,15 +5,19 @@ const OFFICE: &str = "access: { allow: [192.0.2.0/24] }";
 
 /// Asserts that an HTTP rule with `keys` has one warning that contains `expected`, or none if that
 /// is empty.
-#[track_caller]
-fn assert_warning(keys: &str, expected: &str) {
+fn load_with_keys_file(keys: &str) -> Result<crate::Loaded, crate::ConfigErrors> {
     let dir = tempfile::tempdir().unwrap();
     let rows = format!("user,sha256,plan\nacme,{:064},Pro\nother,{:064},\n", 1, 2);
     std::fs::write(dir.path().join("keys.csv"), rows).unwrap();
     let text = format!(
         "trusted_proxies: [10.0.0.0/8]\nrules: [{{ listen: 8080, protocol: http, backends: ['b:1'], {keys} }}]"
     );
-    let loaded = crate::parse(&text, "lb.yaml", dir.path()).unwrap_or_else(|e| panic!("{e}"));
+    crate::parse(&text, "lb.yaml", dir.path())
+}
+
+#[track_caller]
+fn assert_warning(keys: &str, expected: &str) {
+    let loaded = load_with_keys_file(keys).unwrap_or_else(|e| panic!("{e}"));
     let found = Vec::from_iter(loaded.warnings.iter().map(|warning| warning.format_with_file("")));
     assert_eq!(found.len(), usize::from(!expected.is_empty()), "{keys}: {found:?}");
     assert!(found.iter().all(|warning| warning.contains(expected)), "{keys}: {found:?}");
@@ -27,18 +31,24 @@ fn route(prefix: &str, keys: &str) -> String {
 fn route_below_a_protected_path_must_state_its_protection() {
     let both = format!("{AUTH}, {OFFICE}");
     for (protection, prefix, keys, expected) in [
-        (AUTH, "/admin/upload", "http: { max_body: 1GiB }", "inherit the `auth`"),
+        (AUTH, "/admin/upload", "http: { max_body: 1GiB }", "bypasses the `auth`"),
         (AUTH, "/admin/upload", "auth: { enabled: false }", ""),
         (AUTH, "/admin/upload", AUTH, ""),
         (AUTH, "/administration", "", ""),
-        (OFFICE, "/admin/upload", "", "inherit the `access`"),
+        (OFFICE, "/admin/upload", "", "bypasses the `access`"),
         (OFFICE, "/admin/upload", "access: { allow: [0.0.0.0/0, '::/0'] }", ""),
-        (both.as_str(), "/admin/upload", OFFICE, "inherit the `auth`"),
+        (both.as_str(), "/admin/upload", OFFICE, "bypasses the `auth`"),
     ] {
         let routes = format!("routes: [{}, {}]", route("/admin", protection), route(prefix, keys));
-        assert_warning(&routes, expected);
         let site = format!("routes: [{{ match: {{ host: a.test }}, respond: 404, {routes} }}]");
-        assert_warning(&site, expected);
+        for keys in [routes, site] {
+            if expected.is_empty() {
+                assert_warning(&keys, "");
+                continue;
+            }
+            let errors = load_with_keys_file(&keys).unwrap_err();
+            assert!(errors.len() == 1 && errors.to_string().contains(expected), "{errors}");
+        }
     }
 }
 

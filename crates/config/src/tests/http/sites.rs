@@ -305,14 +305,14 @@ fn effective_configuration_backup_and_export_keep_the_sites() {
 
 /// The comparisons of routes have a budget, which must last until the final site.
 #[test]
-fn last_of_a_thousand_sites_gets_its_warning() {
+fn last_of_a_thousand_sites_gets_its_error() {
     let rule = web(&[&format!("name: rest, {OFFICE}")]);
     let mut files = vec![("web.yaml".to_owned(), rule)];
     for number in 0..1000 {
         let text = site(&[&format!("match: {{ host: s{number:03}.test }}")]);
         files.push((format!("s{number:03}.yaml"), text));
     }
-    let found = warnings(&Vec::from_iter(files.iter().map(|(name, text)| (&**name, &**text))));
-    assert_eq!(found.len(), 1000);
-    assert!(found[999].starts_with("s999.yaml:4:11: "), "{}", found[999]);
+    let found = errors(&Vec::from_iter(files.iter().map(|(name, text)| (&**name, &**text))));
+    assert!(found[199].starts_with("s199.yaml:4:9: "), "{}", found[199]);
+    assert!(found[200].ends_with("and 800 more"), "{}", found[200]);
 }

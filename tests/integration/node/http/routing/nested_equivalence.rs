@@ -37,12 +37,22 @@ struct Route {
 }
 
 impl Route {
-    fn random(name: String, condition: &'static str, users: &str, rng: &mut StdRng) -> Route {
+    /// The route sets `auth` if it has a `users` file.
+    fn random(
+        name: String,
+        condition: &'static str,
+        users: Option<&str>,
+        rng: &mut StdRng,
+    ) -> Route {
         let mut route = Route { conditions: vec![condition], ..Route::default() };
-        let auth = format!("auth: {{ basic: '{users}', exempt: [127.0.0.1, 127.0.0.2] }}");
+        if let Some(users) = users {
+            let auth = format!("auth: {{ basic: '{users}', exempt: [127.0.0.1, 127.0.0.2] }}");
+            route
+                .replacing
+                .insert("auth", pick(&[auth.as_str(), "auth: { enabled: false }"], rng).to_owned());
+        }
         for (topic, choices) in [
             ("action", &ACTIONS[..]),
-            ("auth", &[auth.as_str(), "auth: { enabled: false }"][..]),
             ("body", &["http: { max_body: 1 }", "http: { max_body: 1KiB }"][..]),
             ("cors", &["cors: { origins: ['https://o.test'] }", "cors: false"][..]),
             ("cost", &["cost: 1", "cost: 2"][..]),
@@ -77,7 +87,10 @@ impl Route {
         let mut keys = Vec::from_iter(self.replacing.values().cloned());
         keys.push(format!("name: {}, match: {{ {} }}", self.name, self.conditions.join(", ")));
         keys.push(format!("response_headers: {{ set: {:?} }}", self.headers));
-        if !self.denied.is_empty() {
+        // A route must state its own `access` if it outranks a route that has one.
+        if self.denied.is_empty() {
+            keys.push("access: { allow: [0.0.0.0/0, '::/0'] }".to_owned());
+        } else {
             keys.push(format!("access: {{ deny: {:?} }}", self.denied));
         }
         match (self.limits.is_empty(), is_flat) {
@@ -93,10 +106,12 @@ impl Route {
 fn random_rules(users: &str, rng: &mut StdRng) -> [String; 2] {
     let (mut sites, mut flat) = (Vec::new(), Vec::new());
     for (i, condition) in PARENT_MATCHES.into_iter().enumerate() {
-        let mut parent = Route::random(format!("s{i}"), condition, users, rng);
+        let mut parent = Route::random(format!("s{i}"), condition, Some(users), rng);
         parent.replacing.entry("action").or_insert_with(|| "APP".to_owned());
         flat.push(parent.clone());
         let mut nested = String::new();
+        // A nested route may inherit `auth` only if no other nested route has its own.
+        let users = rng.random_bool(0.4).then_some(users);
         for (j, condition) in NESTED_MATCHES.into_iter().enumerate() {
             if rng.random_bool(0.6) {
                 let route = Route::random(format!("s{i}r{j}"), condition, users, rng);
