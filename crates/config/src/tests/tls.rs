@@ -482,8 +482,8 @@ fn backend_tls_has_one_trust_source_and_per_backend_overrides() {
     let parse_backend = |backend: &str| {
         dir.parse(&format!("rules: [{{ listen: \"127.0.0.1:80\", backends: [{backend}] }}]"))
     };
-    let warnings = parse_backend("{ address: \"a:1\", server_name: a }").unwrap().warnings;
-    assert_eq!(warnings[0].field, "rules[0].backends[0].server_name");
+    let errors = parse_backend("{ address: \"a:1\", server_name: a }").unwrap_err().to_string();
+    assert!(errors.contains("rules[0].backends[0].server_name: does not enable TLS"), "{errors}");
     let conflict =
         parse_backend("{ address: \"a:1\", server_name: a, tls: { ca: ca.crt, server_name: b } }");
     assert!(conflict.unwrap_err().to_string().contains("conflicts with `tls.server_name`"));
@@ -525,7 +525,8 @@ fn parses_short_and_long_authorization_rules() {
             ("my-deny-list-allow-[::1]:1", "my-deny-list", Permission::Allow, "[::1]:1".to_owned()),
         ]
     );
-    let default = dir.rule(&format!("{tls}authorization: {{ rules: [] }}")).authorization.unwrap();
+    let default =
+        dir.rule(&format!("{tls}authorization: {{ default: allow }}")).authorization.unwrap();
     assert_eq!((default.default, default.rules.len()), (Permission::Allow, 0));
     for invalid in [
         "client.a",
@@ -616,7 +617,7 @@ fn rejects_authorization_rules_that_never_match() {
         assert_eq!(dir.warnings(&rules(&input)), [""; 0], "{input}");
     }
     // `tidegate backend add` may add the backend later.
-    assert_eq!(dir.warnings(&rules("a-deny-10.0.0.9:9")).len(), 1);
+    assert_eq!(dir.warnings(&rules("a-allow-10.0.0.9:9")).len(), 1);
     let default_deny = format!("{tls}authorization: {{ default: deny, rules: }}");
     assert_eq!(dir.rule(&default_deny).authorization.unwrap().default, Permission::Deny);
 }

@@ -19,14 +19,12 @@ use crate::validate::tls::originate;
 pub(in crate::validate) struct DefaultTls {
     /// Whether TLS is enabled, even if its settings were rejected and `plan` is `None`.
     enabled: bool,
-    /// Whether the file says `enabled: false`.
-    is_declined: bool,
     pub(in crate::validate) plan: Option<Arc<OriginatePlan>>,
 }
 
 impl DefaultTls {
     pub(in crate::validate) fn from_plan(plan: Option<Arc<OriginatePlan>>) -> Self {
-        DefaultTls { enabled: plan.is_some(), is_declined: false, plan }
+        DefaultTls { enabled: plan.is_some(), plan }
     }
 }
 
@@ -37,12 +35,8 @@ pub(in crate::validate) fn default_tls(
     diagnostics: &mut Diagnostics<'_>,
 ) -> DefaultTls {
     match tls.enabled {
-        true => DefaultTls {
-            enabled: true,
-            is_declined: false,
-            plan: originate::plan(tls, field_path, diagnostics),
-        },
-        false => DefaultTls { is_declined: true, ..DefaultTls::default() },
+        true => DefaultTls { enabled: true, plan: originate::plan(tls, field_path, diagnostics) },
+        false => DefaultTls::default(),
     }
 }
 
@@ -213,7 +207,10 @@ fn backend_tls_plan(
     };
     let Some(name) = &backend.server_name else { return plan };
     let field = format!("{field_path}.server_name");
-    if !has_tls && (backend.tls.is_some() || default.is_declined) {
+    // A disabled section is dropped when the file is read, so only its position remains.
+    let owner = field_path.rsplit_once(".backends[").map_or(field_path, |(owner, _)| owner);
+    let sections = [format!("{field_path}.tls"), format!("{owner}.backend_tls")];
+    if !has_tls && sections.iter().any(|section| diagnostics.positions.has(section)) {
         diagnostics.warn(&field, "has no effect, because TLS is disabled", "remove it");
     } else if !has_tls {
         let message = "does not enable TLS, so this backend would get plaintext";

@@ -80,9 +80,10 @@ pub(in crate::validate) fn defaults_to_plaintext(
         return false;
     }
     let Some(config) = &file.upstreams[upstream.index] else { return false };
-    // An address can select TLS or plaintext with its scheme.
-    config.backends.iter().flatten().flatten().any(|backend| {
-        backend.tls.is_none()
+    // An address can state plaintext with its scheme.
+    config.backends.iter().flatten().enumerate().any(|(i, backend)| {
+        let Some(backend) = backend else { return false };
+        !diagnostics.positions.has(&format!("{}.backends[{i}].tls", upstream.path))
             && backend.address.as_ref().is_none_or(|address| address.0.tls.is_none())
     })
 }
@@ -140,7 +141,6 @@ mod tests {
             ("backends: ['b:1'], backend_tls: { enabled: false }", ON, "", "", false),
             ("backends: [{ address: 'b:1', tls: { enabled: false } }]", ON, "", "", false),
             ("backends: ['http://b:1']", ON, "", "", false),
-            ("backends: ['https://b:1']", ON, "", "", false),
         ] {
             let keys = format!(
                 "protocol: http, {rule} routes: [{{ {parent} backends: ['c:1'], routes: [{{ {nested} \

@@ -122,7 +122,7 @@ fn mirror_of_a_tls_primary_does_not_default_to_plaintext() {
             Err(errors) => assert!(!inherits && errors.contains("in plaintext"), "{errors}"),
         }
         load(primary, "backends: [{ address: 'm:1', tls: { enabled: false } }]").unwrap();
-        let warnings = format!("{:?}", load(primary, "upstream: plain").unwrap().warnings);
-        assert!(warnings.contains("in plaintext"), "{primary}: {warnings}");
+        let errors = load(primary, "upstream: plain").unwrap_err();
+        assert!(errors.contains("in plaintext"), "{primary}: {errors}");
     }
 }
