@@ -9,7 +9,8 @@ use crate::{aliases, yaml};
 impl Translation {
     /// Writes each of the `fields` that is a route's missing `auth` or `access`, such as
     /// `rules[0].routes[1].auth`, with a value that changes nothing. A route whose `strip_prefix` or
-    /// `rewrite` is listed gets `reject_ambiguous: false`. Returns whether anything was written.
+    /// `rewrite` is listed gets `reject_ambiguous: false`, and a listed mirror is declared plaintext.
+    /// Returns whether anything was written.
     pub fn state_exceptions<'a>(&mut self, fields: impl Iterator<Item = &'a str>) -> bool {
         let mut is_changed = false;
         for field in fields {
@@ -21,6 +22,9 @@ impl Translation {
 }
 
 fn state_exception(document: &mut Value, field: &str) -> Option<()> {
+    if field.ends_with(".mirror.upstream") {
+        return state_plaintext(document, field);
+    }
     let (path, key) = field.rsplit_once('.').filter(|(path, _)| path.contains(".routes["))?;
     let (mut level, mut inherited_auth) = (document, json!({ "enabled": false }));
     for step in path.split('.') {
@@ -43,6 +47,16 @@ fn state_exception(document: &mut Value, field: &str) -> Option<()> {
         "access" => json!({ "allow": ["0.0.0.0/0", "::/0"] }),
         _ => return None,
     };
+    Some(())
+}
+
+/// Declares that the upstream which `field` names uses plaintext.
+fn state_plaintext(document: &mut Value, field: &str) -> Option<()> {
+    let pointer = format!("/{}", field.replace(['.', '['], "/").replace(']', ""));
+    let name = document.pointer(&pointer)?.clone();
+    let mut upstreams = document.get_mut("upstreams")?.as_array_mut()?.iter_mut();
+    let upstream = upstreams.find(|item| item["name"] == name && item["backend_tls"].is_null())?;
+    upstream["backend_tls"] = json!({ "enabled": false });
     Some(())
 }
 

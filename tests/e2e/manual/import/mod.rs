@@ -110,6 +110,15 @@ fn ambiguity_check_is_off_only_for_an_open_alias_of_a_protected_path() {
     }
 }
 
+#[test]
+fn plaintext_mirror_of_a_tls_backend_is_stated() {
+    let site = "location / { proxy_pass https://app; mirror /m; }
+        location = /m { internal; proxy_pass http://copy$request_uri; }";
+    let output = import(&["nginx"], site);
+    let yaml = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success() && yaml.contains("enabled: false"), "{output:?}");
+}
+
 /// Returns the report of `tidegate check` on a valid configuration.
 fn check(text: &str) -> String {
     let directory = temp_dir();
