@@ -29,8 +29,8 @@ fn every_file_of_the_reference_example_is_watched_and_reloaded() {
         let is_database = loaded.plan.geoip_files.iter().any(|database| database.path == file);
         assert!(is_database || unwatched.remove(&file).is_some(), "{file:?} would not be bundled");
     }
-    // `watch_files` adds these two, which are not part of a bundle.
-    let expected = ["cluster.keys", "token"].map(|name| dir.path().join(name));
+    // `watch_files` adds these files, which are not part of a bundle.
+    let expected = ["cluster.keys", "read-token", "token"].map(|name| dir.path().join(name));
     assert_eq!(Vec::from_iter(unwatched.into_keys()), expected);
 
     for file in loaded.plan.material_files() {
