@@ -26,8 +26,7 @@ impl Roots {
     /// Loads certificates from a PEM file, or a single certificate from a DER file.
     ///
     /// # Errors
-    /// The file is unreadable, contains no certificate, or contains one that is malformed or has
-    /// OpenSSL trust settings.
+    /// The file is unreadable, contains no trusted certificate, or contains one that is malformed.
     pub fn read(file: PathBuf) -> Result<Roots, MaterialError> {
         let certificates = read_items(FileRole::Ca, &file, "certificate")?;
         let infos =

@@ -7,6 +7,7 @@ use x509_cert::Certificate;
 use x509_cert::der::{AnyRef, Decode as _};
 
 use super::FileRole;
+use super::trust_settings::allows_tls;
 
 /// A parse error with a hint on how to fix it.
 #[derive(Debug, PartialEq, Eq)]
@@ -23,7 +24,7 @@ pub(super) fn parse(bytes: &[u8], role: FileRole) -> Result<Vec<Vec<u8>>, ParseE
     let mut items = Vec::new();
     for block in pem::parse(&decode_lossy(bytes))? {
         if is_relevant(block.tag(), role)? {
-            items.push(block_content(&block, role)?.to_vec());
+            items.extend(block_content(&block, role).map(<[u8]>::to_vec));
         }
     }
     Ok(items)
@@ -62,26 +63,15 @@ fn is_relevant(label: &str, role: FileRole) -> Result<bool, ParseError> {
     }
 }
 
-/// The DER item in `block`. In a `TRUSTED CERTIFICATE` block, OpenSSL appends trust settings to the
-/// certificate, which can reject it or restrict it to other purposes.
-fn block_content(block: &Pem, role: FileRole) -> Result<&[u8], ParseError> {
+/// The DER item in `block`, or `None` for a CA that must not be trusted. In a `TRUSTED CERTIFICATE`
+/// block, OpenSSL appends trust settings to the certificate.
+fn block_content(block: &Pem, role: FileRole) -> Option<&[u8]> {
     let der = block.contents();
     if block.tag() != "TRUSTED CERTIFICATE" {
-        return Ok(der);
+        return Some(der);
     }
-    let settings_len = AnyRef::from_der_partial(der).map_or(0, |(_, settings)| settings.len());
-    if settings_len > 0 && role == FileRole::Ca {
-        return Err(ParseError {
-            message:
-                "contains a `TRUSTED CERTIFICATE` block with OpenSSL trust settings, which can \
-                      reject the certificate and are not supported"
-                    .to_owned(),
-            hint: "list only the certificates to trust, each converted with \
-                   `openssl x509 -in FILE -out NEW`; in place of the system's \
-                   `ca-bundle.trust.crt`, use `ca-bundle.crt`",
-        });
-    }
-    Ok(&der[..der.len() - settings_len])
+    let settings = AnyRef::from_der_partial(der).map_or(&[][..], |(_, settings)| settings);
+    (role != FileRole::Ca || allows_tls(settings)).then(|| &der[..der.len() - settings.len()])
 }
 
 impl From<PemError> for ParseError {
@@ -133,16 +123,12 @@ mod tests {
     }
 
     #[test]
-    fn trust_settings_are_an_error_only_in_a_ca_file() {
+    fn ca_that_its_trust_settings_reject_is_skipped() {
         let plain = FIRST_PEM.replace(" CERTIFICATE", " TRUSTED CERTIFICATE");
         assert_eq!(parse_certificates(plain.as_bytes()), [fake_der(1)]);
         // The certificate is followed by settings that reject it for TLS servers.
         let rejected = plain.replace("AQE=", "AQEwDKAKBggrBgEFBQcDAQ==");
-        for file in [rejected.clone(), format!("{SECOND_PEM}{rejected}")] {
-            let error = parse(file.as_bytes(), FileRole::Ca).unwrap_err();
-            assert!(error.message.contains("trust settings"), "{error:?}");
-            assert!(error.hint.contains("openssl x509"), "{error:?}");
-        }
+        assert_eq!(parse_certificates(format!("{SECOND_PEM}{rejected}").as_bytes()), [fake_der(2)]);
         assert_eq!(parse(rejected.as_bytes(), FileRole::Cert), Ok(vec![fake_der(1)]));
     }
 

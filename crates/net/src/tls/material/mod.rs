@@ -18,6 +18,7 @@ use tidegate_base::common::text::decode_lossy;
 
 mod chain;
 mod items;
+mod trust_settings;
 
 /// Maximum file size in bytes, far above any realistic certificate bundle.
 const MAX_FILE_SIZE: u64 = 4 << 20;
@@ -313,6 +314,10 @@ fn no_item_error(role: FileRole, path: &Path, kind: &str) -> MaterialError {
         FileRole::Cert | FileRole::Key => {
             "check whether `cert` and `key` are swapped, or convert the file to PEM (for PKCS#12, \
              with `openssl pkcs12 -in FILE -nodes -out NEW.pem`)"
+        }
+        FileRole::Ca => {
+            "specify the path of a PEM file (text with BEGIN and END lines) with a certificate that \
+             no OpenSSL trust setting rejects for TLS"
         }
         _ => "specify the path of a PEM file (text with BEGIN and END lines)",
     };
