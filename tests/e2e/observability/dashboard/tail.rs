@@ -45,7 +45,7 @@ fn shows_requests_as_text_between_start_and_stop() {
          }
          return true;",
     );
-    expect("Entries from lb-2 are missing");
+    expect("lb-2. The table keeps");
 
     let mut client = TcpStream::connect(("127.0.0.1", port)).unwrap();
     client.write_all(b"GET /?<b>bold</b> HTTP/1.1\r\nHost: a\r\n\r\n").unwrap();
