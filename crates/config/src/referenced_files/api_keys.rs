@@ -5,8 +5,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use tidegate_base::auth::api_keys::{ApiKeys, InvalidFile, InvalidLine, is_misleading_claim};
+use tidegate_base::common::file::FileExpiry;
 use tidegate_base::common::file::open;
-use tidegate_proxy::plan::auth_plan::FileExpiry;
 use tidegate_proxy::plan::jwt_plan::ApiKeyFile;
 
 use crate::error::{Problem, quote};

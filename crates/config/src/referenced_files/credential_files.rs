@@ -7,8 +7,9 @@ use std::sync::Arc;
 use tidegate_base::auth::Users;
 use tidegate_base::auth::api_keys::{ApiKeys, ListedCredential};
 use tidegate_base::common::RuleName;
+use tidegate_base::common::file::FileExpiry;
 use tidegate_base::common::text::decode;
-use tidegate_proxy::plan::auth_plan::{FileExpiry, UserFile};
+use tidegate_proxy::plan::auth_plan::UserFile;
 use tidegate_proxy::plan::jwt_plan::ApiKeyFile;
 
 use super::material::{Material, read_rule_material};

@@ -5,9 +5,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidegate_base::common::file::FileExpiry;
 use tidegate_net::tls::MaterialError;
 use tidegate_proxy::jwt_keys::KeyFile;
-use tidegate_proxy::plan::auth_plan::{FileExpiry, UserFile};
+use tidegate_proxy::plan::auth_plan::UserFile;
 use tidegate_proxy::plan::jwt_plan::ApiKeyFile;
 
 use super::api_keys::RejectedKeys;

@@ -4,9 +4,9 @@ use std::path::Path;
 
 use base64ct::{Base64Unpadded, Base64UrlUnpadded, Encoding as _};
 use tidegate_base::auth::jwks::{KeySet, MAX_BYTES};
+use tidegate_base::common::file::FileExpiry;
 use tidegate_base::common::{file, text};
 use tidegate_proxy::jwt_keys::{KeyFile, KeyFileFormat};
-use tidegate_proxy::plan::auth_plan::FileExpiry;
 use x509_cert::der::asn1::AnyRef;
 use x509_cert::der::{Decode as _, Tag, Tagged as _};
 

@@ -27,6 +27,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidegate_base::common::file::FileExpiry;
 use tidegate_http::local::error_page::ErrorPage;
 use tidegate_limits::NetworkList;
 use tidegate_limits::request_limits::OverridePlan;
@@ -35,7 +36,7 @@ use tidegate_net::tls::{
 };
 use tidegate_proxy::RuleSpec;
 use tidegate_proxy::jwt_keys::{KeyFile, KeyFileFormat};
-use tidegate_proxy::plan::auth_plan::{FileExpiry, UserFile};
+use tidegate_proxy::plan::auth_plan::UserFile;
 use tidegate_proxy::plan::jwt_plan::ApiKeyFile;
 
 use crate::error::Problem;

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidegate_base::common::file::FileExpiry;
 use tidegate_base::common::time;
 use tidegate_net::tls::MaterialError;
-use tidegate_proxy::plan::auth_plan::FileExpiry;
 
 use super::expiry::GRACE;
 use super::material::{Material, update_material};

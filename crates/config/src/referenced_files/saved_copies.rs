@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::path::{Path, PathBuf, absolute};
 use std::sync::Arc;
 
+use tidegate_base::common::file::FileExpiry;
 use tidegate_base::common::text::decode;
 use tidegate_cluster::transport::keyring::file as keys_file;
-use tidegate_proxy::plan::auth_plan::FileExpiry;
 
 use super::material::{Material, read_material};
 use super::{FileCache, reload};

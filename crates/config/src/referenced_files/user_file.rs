@@ -4,8 +4,9 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use tidegate_base::auth::Users;
+use tidegate_base::common::file::FileExpiry;
 use tidegate_base::common::file::{open, read_text};
-use tidegate_proxy::plan::auth_plan::{FileExpiry, UserFile};
+use tidegate_proxy::plan::auth_plan::UserFile;
 
 use crate::error::Problem;
 

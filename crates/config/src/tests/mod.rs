@@ -15,7 +15,6 @@ mod golden;
 mod guards;
 mod hints;
 mod http;
-mod http3;
 mod likely_mistakes;
 mod networks;
 mod notify;

@@ -3,7 +3,6 @@
 use tidegate_base::common::time;
 
 use super::expiry::{Expiring, ExpiringKind};
-use super::plan::ClientsPlan;
 
 /// The end of trust in a client CA or a CRL.
 #[derive(Clone, Debug)]
@@ -12,19 +11,6 @@ pub struct Lapse {
     pub item: Expiring,
     /// The time from which its clients are rejected, in Unix milliseconds.
     pub at_ms: u64,
-}
-
-impl ClientsPlan {
-    /// The past and future lapses of all CAs and CRLs. A renewed CA certificate or a newer CRL
-    /// supersedes its predecessor.
-    #[doc(hidden)]
-    pub fn lapses(&self) -> Vec<Lapse> {
-        let mut lapses = self.ca.lapses();
-        if let Some(crl) = &self.crl {
-            lapses.extend(crl.lapses(&self.ca.certificates));
-        }
-        lapses
-    }
 }
 
 impl Lapse {

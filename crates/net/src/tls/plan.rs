@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::crl::RevocationLists;
+use super::lapse::Lapse;
 use super::material::Certificate;
 use super::roots::Roots;
 use super::route::TlsRoute;
@@ -99,6 +100,19 @@ pub struct ClientsPlan {
     pub required: bool,
     /// Certificate revocation lists (CRLs).
     pub crl: Option<Arc<RevocationLists>>,
+}
+
+impl ClientsPlan {
+    /// The past and future lapses of all CAs and CRLs. A renewed CA certificate or a newer CRL
+    /// supersedes its predecessor.
+    #[doc(hidden)]
+    pub fn lapses(&self) -> Vec<Lapse> {
+        let mut lapses = self.ca.lapses();
+        if let Some(crl) = &self.crl {
+            lapses.extend(crl.lapses(&self.ca.certificates));
+        }
+        lapses
+    }
 }
 
 /// A TLS protocol version.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tidegate_base::auth::jwks::KeySet;
 use tidegate_net::tls::OriginatePlan;
 
-use crate::plan::auth_plan::FileExpiry;
+use tidegate_base::common::file::FileExpiry;
 
 /// Where the keys of an issuer come from.
 #[derive(Clone, Debug, PartialEq)]

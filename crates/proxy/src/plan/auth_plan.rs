@@ -2,11 +2,11 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tidegate_limits::NetworkSet;
 
 use tidegate_base::auth::Users;
-use tidegate_base::common::time;
+use tidegate_base::common::file::FileExpiry;
 
 use super::jwt_plan::JwtPlan;
 use crate::upstream::PoolPlan;
@@ -69,27 +69,6 @@ pub struct UserFile {
     pub users: Users,
     /// When the users stop working.
     pub expiry: FileExpiry,
-}
-
-/// When the loaded credentials of a file stop working. It is set only while the file is unusable.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FileExpiry(pub Option<Instant>);
-
-impl FileExpiry {
-    /// The expiry of a usable file.
-    pub const NEVER: FileExpiry = FileExpiry(None);
-
-    /// Whether the credentials have expired. It reads the clock only if the file is unusable.
-    #[inline]
-    pub fn has_passed(self) -> bool {
-        self.0.is_some_and(|expiry| time::now() >= expiry)
-    }
-
-    /// The earlier of two expiries.
-    #[must_use]
-    pub fn earlier(self, other: FileExpiry) -> FileExpiry {
-        FileExpiry(self.0.into_iter().chain(other.0).min())
-    }
 }
 
 /// An auth service that is queried for each request.

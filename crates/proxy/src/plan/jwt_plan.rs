@@ -6,8 +6,8 @@ use std::sync::Arc;
 use tidegate_base::auth::api_keys::ApiKeys;
 use tidegate_base::auth::jwt::{ClaimPath, ClaimRequirement, TokenPolicy};
 
-use super::auth_plan::FileExpiry;
 use crate::jwt_keys::KeySourcePlan;
+use tidegate_base::common::file::FileExpiry;
 
 /// The tokens that a route accepts: JWTs, API keys or both.
 #[derive(Clone, Debug, PartialEq)]

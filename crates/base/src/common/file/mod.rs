@@ -1,8 +1,11 @@
 //! Opens files without blocking. Otherwise, a FIFO with no writer would hang startup, validation or
 //! a reload forever.
 
+mod expiry;
 pub mod pem;
 pub mod source_path;
+
+pub use expiry::FileExpiry;
 
 use std::fs::{self, File, Metadata};
 use std::io::{self, Read as _};

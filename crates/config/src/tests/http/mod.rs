@@ -6,6 +6,7 @@ mod compression;
 mod cors;
 mod errors;
 mod header_keys;
+mod http3;
 mod inherited;
 mod jwt;
 mod matches;

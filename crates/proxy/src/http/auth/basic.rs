@@ -188,7 +188,7 @@ mod tests {
     use tidegate_base::auth::Users;
 
     use super::*;
-    use crate::plan::auth_plan::FileExpiry;
+    use tidegate_base::common::file::FileExpiry;
 
     /// The password is `secret`. Cost 8 takes about 15 ms, and ten times that in a debug build.
     const ALICE: &str = "alice:$2y$08$xTz.NN4N3iDxB7IrpYkweeAc/34XHZSK48nfC6rLXYKAaSQ5XtS1.";

@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use tidegate_base::auth::Users;
+use tidegate_base::common::file::FileExpiry;
 use tidegate_http::headers::cookie::SameSite;
 use tidegate_net::tls::Trust;
 use tidegate_proxy::RouteParts;
-use tidegate_proxy::plan::auth_plan::{AuthMethod, AuthPlan, FileExpiry, ForwardPlan, UserFile};
+use tidegate_proxy::plan::auth_plan::{AuthMethod, AuthPlan, ForwardPlan, UserFile};
 use tidegate_proxy::plan::http_plan::{
     CookiePlan, HeaderEdits, HttpOptions, PathMatch, RouteAction, RouteMatch, RoutePlan, StickyPlan,
 };
