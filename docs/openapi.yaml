@@ -2475,7 +2475,7 @@ components:
         fault: {type: ["string", "null"], description: "Why the cluster currently rejects this node, with a hint."}
         keys: {type: "array", items: {type: "integer"}, description: "The IDs of this node's gossip keys, primary first; empty with plaintext gossip."}
         keys_fault: {type: ["string", "null"], description: "Why the key file failed to load; `null` if it is in use."}
-        label: {type: ["string", "null"], description: "`cluster.label`; `null` from an older node."}
+        label: {type: ["string", "null"], description: "`cluster.label`."}
         outdated_keys_file: {type: "string", description: "The path of the key file, if a rotation has replaced its keys; omitted otherwise."}
         plaintext_until: {type: ["string", "null"], format: "date-time", description: "For a node with keys, the time until which it also accepts plaintext, RFC 3339 UTC."}
         setting_differences: {type: "array", items: {type: "string"}, description: "Describes each node setting that differs on a peer, but probably should not; omitted if there are none."}
@@ -2601,7 +2601,7 @@ components:
         levels_told: {type: "integer", description: "Levels (a key's remaining tokens across the cluster) received from key owners."}
         max_keys: {type: "integer", description: "Maximum number of tracked keys."}
         rate: {type: "number", description: "Admissions per second."}
-        rate_text: {type: "string", description: "The rate as configured, such as \"10 per day\"; empty if the node runs an older version."}
+        rate_text: {type: "string", description: "The rate as configured, such as \"10 per day\"."}
         refused: {type: "integer", description: "Rejected by this node since startup."}
         rule: {type: "string", description: "Name of the limit, such as `web`, `web/api` or `web#2`."}
         scope: {$ref: "#/components/schemas/LimitScope", description: "`cluster` or `node`."}
@@ -2640,7 +2640,7 @@ components:
       description: "A client of one limit."
       properties:
         allowed: {type: "number", description: "The limit, in the unit given by `counts`."}
-        allowed_text: {type: "string", description: "A rate limit as configured, such as \"10 per day\"; empty for other limits and older nodes."}
+        allowed_text: {type: "string", description: "A rate limit as configured, such as \"10 per day\"; empty for other limits."}
         asked: {type: ["number", "null"], description: "The client's rate per second, if known."}
         by: {type: "string", description: "The type of key: `address`, `identity` or a header name."}
         client: {type: "string", description: "The key. A header that may contain a credential is reduced to a prefix and a fingerprint."}
@@ -2671,7 +2671,7 @@ components:
       description: "`GET /api/v1/limits`."
       properties:
         limits: {type: "array", items: {$ref: "#/components/schemas/Limit"}, description: "Rate limits, by rule."}
-        node: {type: "string", description: "The node that the counters belong to; empty if it runs an older version."}
+        node: {type: "string", description: "The node that the counters belong to."}
 
     LimitsByNode:
       type: "object"
@@ -2775,8 +2775,8 @@ components:
 
     MetricsCoverage:
       type: "string"
-      enum: ["full", "truncated", "basic"]
-      description: "The metrics that a node contributes to the overview. `full`: All metrics. `truncated`: The node has too many active backends to report all of them. `basic`: The node runs an older version, which reports no backend traffic and no status classes."
+      enum: ["full", "truncated"]
+      description: "The metrics that a node contributes to the overview. `full`: All metrics. `truncated`: The node has too many active backends to report all of them."
 
     MirrorComparison:
       type: "object"
@@ -2868,7 +2868,7 @@ components:
     NodeResult:
       type: "string"
       enum: ["reachable", "valid", "applied", "rolled_back", "rejected", "conflict", "unreachable", "unsupported"]
-      description: "The result of a change on one node. `reachable`: The change ended before the node received the bundle. `valid`: The node accepted the bundle, but did not activate it. `applied`: The node runs and has stored the revision. `rolled_back`: The node activated the revision, and the change was then aborted. `rejected`: The bundle is invalid on the node, or the node failed its probation. `conflict`: Another change came first. `unreachable`: The node has failed, did not respond, or is starting or stopping. `unsupported`: The node runs an older version, or has not enabled shared configuration."
+      description: "The result of a change on one node. `reachable`: The change ended before the node received the bundle. `valid`: The node accepted the bundle, but did not activate it. `applied`: The node runs and has stored the revision. `rolled_back`: The node activated the revision, and the change was then aborted. `rejected`: The bundle is invalid on the node, or the node failed its probation. `conflict`: Another change came first. `unreachable`: The node has failed, did not respond, or is starting or stopping. `unsupported`: The node has not enabled shared configuration."
 
     NodeVerdict:
       type: "object"
@@ -3325,7 +3325,7 @@ components:
       required: ["node", "rules"]
       description: "`GET /api/v1/rules`."
       properties:
-        node: {type: "string", description: "The node that the counters belong to; empty if it runs an older version."}
+        node: {type: "string", description: "The node that the counters belong to."}
         rules: {type: "array", items: {$ref: "#/components/schemas/Rule"}, description: "In configuration order."}
 
     RulesByNode:
