@@ -596,7 +596,7 @@ paths:
     post:
       operationId: rollBackConfig
       tags: [Shared configuration]
-      summary: Restore an earlier revision with the current credentials
+      summary: Apply the bundle of an earlier revision
       description: Requires the admin token. From another host, it also requires TLS.
       parameters:
         - {name: dry_run, in: query, description: Only validate., schema: {type: boolean}}

@@ -38,9 +38,11 @@ pub(super) fn plan(
             // The backend may be added by command, so the rule is kept.
             let message = format!("the rule has no backend {backend}");
             let hint = "use one of the rule's backends, or add this backend";
-            match action {
-                file::Permission::Deny => diagnostics.unsafe_setting(&rule_path, message, hint),
-                file::Permission::Allow => diagnostics.warn(&rule_path, message, hint),
+            // Without any backend, the rule cannot be meant for another one.
+            if *action == file::Permission::Deny && !backends.is_empty() {
+                diagnostics.unsafe_setting(&rule_path, message, hint);
+            } else {
+                diagnostics.warn(&rule_path, message, hint);
             }
         }
         if let Some(character) = doubtful_sign(identity) {
