@@ -27,7 +27,7 @@ const ACCESS: Barrier = Barrier {
     stated_in_site_by: &["access.allow", "match.client"],
     opt_out: r#"access: { allow: ["0.0.0.0/0", "::/0"] }"#,
 };
-/// A fixed 401 or 403 acts like an access list that denies every client.
+/// A fixed 401, 403 or 404 acts like an access list that denies every client.
 pub(super) const DENIAL: Barrier = Barrier { name: "`respond`", ..ACCESS };
 
 static BARRIERS: [Barrier; 5] = [
@@ -70,7 +70,7 @@ pub(super) fn keeps_path(route: &RoutePlan) -> bool {
 }
 
 pub(super) fn find_barrier(name: &str, route: &RoutePlan) -> Option<&'static Barrier> {
-    // Other error statuses usually stand for a page that is missing or under maintenance.
+    // Other error statuses stand for a page that is gone or under maintenance, and hide nothing.
     if name == DENIAL.name && !is_denial(route) {
         return None;
     }
@@ -78,5 +78,5 @@ pub(super) fn find_barrier(name: &str, route: &RoutePlan) -> Option<&'static Bar
 }
 
 pub(super) fn is_denial(route: &RoutePlan) -> bool {
-    matches!(route.action, RouteAction::Respond { status: 401 | 403, .. })
+    matches!(route.action, RouteAction::Respond { status: 401 | 403 | 404, .. })
 }

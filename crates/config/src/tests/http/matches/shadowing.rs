@@ -3,16 +3,18 @@
 use super::*;
 
 /// The warnings for two routes: the first returns 410 and the second serves requests. If the first
-/// returns 403, each warning must be an error instead.
+/// returns 403 or 404, each warning must be an error instead.
 fn warnings(blocked: &str, served: &str, extra_routes: &str) -> Vec<String> {
     let text = http_rule(&format!(
         "routes: [{{ match: {{ {blocked} }}, respond: 403 }}, \
          {{ match: {{ {served} }}, backends: [\"b:1\"] }}, {extra_routes}]"
     ));
     let warnings = load_valid(&text.replace("respond: 403", "respond: 410")).warnings;
-    let denying = stored(&text);
-    let counts = (denying.plan.written.unsafe_settings().len(), denying.warnings.len());
-    assert_eq!(counts, (warnings.len(), 0), "{text}");
+    for text in [text.replace("respond: 403", "respond: 404"), text] {
+        let denying = stored(&text);
+        let counts = (denying.plan.written.unsafe_settings().len(), denying.warnings.len());
+        assert_eq!(counts, (warnings.len(), 0), "{text}");
+    }
     warnings.iter().map(|warning| format!("{}: {}", warning.field, warning.message)).collect()
 }
 
