@@ -1,10 +1,17 @@
 //! Combines the A and AAAA answers for one name.
 
 use std::net::IpAddr;
+use std::pin::pin;
 use std::time::{Duration, Instant};
+
+use tokio::time::timeout;
 
 use super::search::QueryFailure;
 use super::{Family, MIN_TTL, Resolved};
+
+/// How long the addresses of a container name wait for the other family. Some name servers never
+/// respond to AAAA queries, and a container name loses its addresses if a lookup takes 3 s.
+const SECOND_FAMILY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The answer for one name and one address family.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,6 +40,37 @@ pub(super) enum LookupResult {
     NotFound { unreachable: bool },
     /// The lookup failed.
     Failed(QueryFailure),
+}
+
+/// Runs the IPv4 and IPv6 queries for one name concurrently.
+pub(super) async fn join_queries(
+    v4: impl Future<Output = DnsAnswer>,
+    v6: impl Future<Output = DnsAnswer>,
+    is_container: bool,
+) -> (DnsAnswer, DnsAnswer) {
+    let (mut v4, mut v6) = (pin!(v4), pin!(v6));
+    let (family, first) = tokio::select! {
+        biased;
+        first = &mut v4 => (Family::V4, first),
+        first = &mut v6 => (Family::V6, first),
+    };
+    let remaining = async {
+        match family {
+            Family::V4 => v6.await,
+            Family::V6 => v4.await,
+        }
+    };
+    let second = if is_container && matches!(first, DnsAnswer::Addresses { .. }) {
+        timeout(SECOND_FAMILY_TIMEOUT, remaining).await.unwrap_or_else(|_| {
+            DnsAnswer::Failed(QueryFailure { message: "no response".to_owned(), code: None })
+        })
+    } else {
+        remaining.await
+    };
+    match family {
+        Family::V4 => (first, second),
+        Family::V6 => (second, first),
+    }
 }
 
 /// Combines the IPv4 and IPv6 answers for one name.

@@ -23,7 +23,7 @@ use std::{env, fs};
 
 use parking_lot::Mutex;
 
-use self::answer::{DnsAnswer, LookupResult, combine_answers, sort_and_dedup};
+use self::answer::{DnsAnswer, LookupResult, combine_answers, join_queries, sort_and_dedup};
 pub use self::endpoint::resolve_endpoint;
 pub use self::families::Family;
 use self::families::HostConnectivity;
@@ -245,14 +245,16 @@ impl Resolver {
             if cache_use == CacheUse::Bypass {
                 servers.forget_addresses(&candidate);
             }
-            let (v4, v6) = tokio::join!(
+            let is_container = is_container_name(name, &candidate);
+            let (v4, v6) = Box::pin(join_queries(
                 servers.query(&candidate, Family::V4, families),
                 servers.query(&candidate, Family::V6, families),
-            );
+                is_container,
+            ))
+            .await;
             is_denied &= ![&v4, &v6].contains(&&DnsAnswer::FallbackNxDomain);
             match combine_answers(v4, v6, time::now()) {
                 LookupResult::Found(resolved) => {
-                    let is_container = is_container_name(name, &candidate);
                     return Ok(Resolved { is_container, ..resolved });
                 }
                 LookupResult::NotFound { unreachable } => any_unreachable |= unreachable,

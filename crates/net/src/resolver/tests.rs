@@ -575,3 +575,16 @@ async fn only_a_bare_label_from_dns_is_a_container_name() {
         assert_eq!(fixture.resolver.may_be_container(name), is_predicted, "{options}: {name}");
     }
 }
+
+#[tokio::test]
+async fn container_name_resolves_before_its_expiry_if_one_family_gets_no_response() {
+    let (port, [server]) = start_name_servers();
+    server.set_replies("four", Reply::Addresses(&["10.0.0.1"]), Reply::Timeout);
+    server.set_replies("six", Reply::Timeout, Reply::Addresses(&["fd00::1"]));
+    let fixture = Fixture::new(port, "nameserver 127.0.0.1\n");
+    for (name, silent) in [("four", Family::V6), ("six", Family::V4)] {
+        let lookup = tokio::time::timeout(Duration::from_secs(3), fixture.resolve(name));
+        let resolved = lookup.await.expect(name).unwrap();
+        assert_eq!((resolved.addresses.len(), resolved.unanswered), (1, Some(silent)), "{name}");
+    }
+}
