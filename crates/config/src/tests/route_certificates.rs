@@ -227,3 +227,22 @@ fn deny_rule_must_block_the_clients_that_it_appears_to_block() {
         assert_eq!(plan.rules[0].authorization.as_ref().unwrap().default, default, "{section}");
     }
 }
+
+#[test]
+fn deny_rule_of_a_route_may_name_the_backend_of_a_nested_route() {
+    let dir = tempfile::tempdir().unwrap();
+    certs::write(&dir.path().join("a"), &["a.example"]);
+    for (of_parent, of_nested, errors) in [(1, 2, 0), (2, 2, 0), (3, 2, 1), (1, 1, 1)] {
+        let text = format!(
+            "rules: [{{ listen: '127.0.0.1:1', protocol: http, backends: ['b:3'], \
+             tls: {{ cert: a.crt, key: a.key, client_ca: a.crt }}, \
+             routes: [{{ match: {{ path_prefix: /a }}, backends: ['b:1'], \
+             authorization: {{ rules: ['x-deny-b:{of_parent}'] }}, \
+             routes: [{{ match: {{ path_prefix: /a/b }}, backends: ['b:2'], \
+             authorization: {{ rules: ['y-deny-b:{of_nested}'] }} }}] }}] }}]"
+        );
+        std::fs::write(dir.path().join("lb.yaml"), text).unwrap();
+        let plan = crate::load_stored(&dir.path().join("lb.yaml")).unwrap().plan;
+        assert_eq!(plan.written.unsafe_settings().len(), errors, "{of_parent} {of_nested}");
+    }
+}

@@ -9,11 +9,10 @@ use super::Diagnostics;
 use super::context::RuleContext;
 use crate::file::{self, ClientAuth, Mode};
 
-/// Builds the authorization plan. Reports rules that name an unknown backend or TLS route, have
+/// Builds the authorization plan. Reports rules that name an unknown TLS route, have
 /// a suspicious identity pattern, or are overridden by an earlier allow rule.
 pub(super) fn plan(
     authorization: &file::Authorization,
-    backends: &[BackendPlan],
     routes: &[TlsRoute],
     context: RuleContext<'_>,
     diagnostics: &mut Diagnostics<'_>,
@@ -32,19 +31,6 @@ pub(super) fn plan(
         };
         let backend = backend.as_ref().map(|backend| backend.0.0.clone());
         let rule_path = format!("{section_path}.rules[{i}]");
-        let addresses = backends.iter().map(|backend| &backend.address);
-        if let Some(backend) = backend.as_ref().filter(|backend| !may_be_among(backend, addresses))
-        {
-            // The backend may be added by command, so the rule is kept.
-            let message = format!("the rule has no backend {backend}");
-            let hint = "use one of the rule's backends, or add this backend";
-            // Without any backend, the rule cannot be meant for another one.
-            if *action == file::Permission::Deny && !backends.is_empty() {
-                diagnostics.unsafe_setting(&rule_path, message, hint);
-            } else {
-                diagnostics.warn(&rule_path, message, hint);
-            }
-        }
         if let Some(character) = doubtful_sign(identity) {
             let identity_field = format!("{rule_path}.identity");
             let field = if diagnostics.positions.has(&identity_field) {
@@ -87,6 +73,37 @@ pub(super) fn plan(
         AuthorizationPlan { default: permission(authorization.default_permission()), rules };
     check_default(authorization, &mut plan, context, diagnostics);
     plan
+}
+
+/// Reports the rules that name none of the `backends` to which the section applies.
+pub(super) fn check_backends(
+    authorization: &file::Authorization,
+    backends: &[BackendPlan],
+    context: RuleContext<'_>,
+    diagnostics: &mut Diagnostics<'_>,
+) {
+    let section_path = context.field("authorization");
+    for (i, rule) in authorization.rules.iter().enumerate() {
+        let Some(file::AuthorizationRule { action: Some(action), backend: Some(backend), .. }) =
+            rule
+        else {
+            continue;
+        };
+        let backend = &backend.0.0;
+        if may_be_among(backend, backends.iter().map(|backend| &backend.address)) {
+            continue;
+        }
+        // The backend may be added by command, so the plan keeps the rule.
+        let rule_path = format!("{section_path}.rules[{i}]");
+        let message = format!("the rule has no backend {backend}");
+        let hint = "use one of the rule's backends, or add this backend";
+        // Without any backend, the rule cannot be meant for another one.
+        if *action == file::Permission::Deny && !backends.is_empty() {
+            diagnostics.unsafe_setting(&rule_path, message, hint);
+        } else {
+            diagnostics.warn(&rule_path, message, hint);
+        }
+    }
 }
 
 /// Checks that `route` exists and, if `backend` is given, leads to that backend.

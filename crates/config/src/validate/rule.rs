@@ -231,13 +231,14 @@ fn authorization(
     // Clients never reach a mirror, so `authorization` cannot name its backends.
     let pools = rule.pools().filter(|pool| !pool.is_mirror);
     let backends: Vec<_> = pools.flat_map(|pool| pool.backends.clone()).collect();
+    authorization::check_backends(config, &backends, context, diagnostics);
     let mut routes = rule.tls.as_ref().map_or_else(Vec::new, |tls| tls.routes.clone());
     for (route, pool) in routes.iter_mut().zip(&rule.tls_pools) {
         if let Some(pool) = pool.as_ref().filter(|pool| pool.upstream.is_some()) {
             route.backends = pool.backends.iter().map(|backend| backend.address.clone()).collect();
         }
     }
-    Some(authorization::plan(config, &backends, &routes, context, diagnostics))
+    Some(authorization::plan(config, &routes, context, diagnostics))
 }
 
 /// Reports rule names that collide with the full name of a route.

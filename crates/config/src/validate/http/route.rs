@@ -44,7 +44,7 @@ pub(super) fn plan(
         }
     }
     let (strip_prefix, rewrite_prefix) = effective_prefixes(&matches, route, diagnostics);
-    let authorization = route_authorization(&action, route, diagnostics);
+    let authorization = route_authorization(route, diagnostics);
 
     let own_edits = headers::plan(&config.request_headers, "request_headers", context, diagnostics);
     let request_headers = headers::merge(&inherited.http.request_headers, &own_edits);
@@ -85,6 +85,20 @@ pub(super) fn plan(
         check(&plan, route, diagnostics);
     }
     (plan, pool)
+}
+
+/// Checks the backends that the route's `authorization` names. The section also applies to the
+/// backends of its `nested` routes.
+pub(super) fn check_authorized_backends(
+    plan: &RoutePlan,
+    nested: &[RoutePlan],
+    route: RouteContext<'_>,
+    diagnostics: &mut Diagnostics<'_>,
+) {
+    let Some(config) = route.config.authorization.as_ref() else { return };
+    let groups = nested.iter().chain([plan]).flat_map(|plan| plan.action.groups());
+    let backends: Vec<_> = groups.flat_map(|group| group.pool.backends.clone()).collect();
+    authorization::check_backends(config, &backends, route.position, diagnostics);
 }
 
 /// Reports the errors that only the finished plan shows.
@@ -130,18 +144,14 @@ fn check_bandwidth_levels(
     }
 }
 
-/// Builds the route's own `authorization`, if it has that section. Its rules refer to the backends
-/// of `action`.
+/// Builds the route's own `authorization`, if it has that section.
 fn route_authorization(
-    action: &RouteAction,
     route: RouteContext<'_>,
     diagnostics: &mut Diagnostics<'_>,
 ) -> Option<AuthorizationPlan> {
     let (config, context) = (route.config.authorization.as_ref()?, route.position);
     authorization::require_identity(context, "authorization", diagnostics);
-    let backends: Vec<_> =
-        action.groups().iter().flat_map(|group| group.pool.backends.clone()).collect();
-    Some(authorization::plan(config, &backends, &[], context, diagnostics))
+    Some(authorization::plan(config, &[], context, diagnostics))
 }
 
 /// Returns `strip_prefix` and `rewrite_prefix`. A route that changes the path itself inherits neither.

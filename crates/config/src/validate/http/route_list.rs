@@ -46,6 +46,7 @@ impl<'f> RouteList<'f> {
             let route = RouteContext { config, name: &named.name, position, inherited };
             let error_count = diagnostics.errors.len();
             let (plan, pool) = route::plan(planner, route, diagnostics);
+            let first_nested = list.plans.len();
             if !config.routes.is_empty() {
                 let parent = Parent {
                     config,
@@ -58,6 +59,12 @@ impl<'f> RouteList<'f> {
                 let inherited = inherit(parent, route, &http, &pool);
                 list.add_nested(config, planner, &inherited, position, diagnostics);
             }
+            route::check_authorized_backends(
+                &plan,
+                &list.plans[first_nested..],
+                route,
+                diagnostics,
+            );
             list.matches.add(list.plans.len(), &plan.matches, route, diagnostics);
             list.records.push(RouteRecord::new(
                 config,
@@ -92,6 +99,7 @@ impl<'f> RouteList<'f> {
             if !parent.has_errors && diagnostics.errors.len() == error_count {
                 self.matches.add(self.plans.len(), &plan.matches, route, diagnostics);
             }
+            route::check_authorized_backends(&plan, &[], route, diagnostics);
             self.records.push(RouteRecord::new(
                 named.config,
                 Some(parent_config),
