@@ -13,7 +13,7 @@ use crate::schema::walk::for_each_text;
 pub enum KeptFiles {
     /// Password files, keys files, JWT key files, client CAs and revocation lists.
     Credentials,
-    /// Those files, and every other file that the current revision has.
+    /// The credential files, and every other file that the current revision has.
     All,
 }
 
@@ -141,7 +141,7 @@ impl Rollback {
     }
 }
 
-/// What a credential file contains.
+/// The kind of a credential file.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Role {
     Passwords,

@@ -61,7 +61,7 @@ pub(super) fn reload_users(
 }
 
 /// Reads the keys file at `path` again. If it is invalid, the keys that it does not revoke remain.
-/// They end at `expiry`, unless the file's valid rows confirm them.
+/// These keys end at `expiry`, unless the file's valid rows confirm them.
 pub(super) fn reload_api_keys(
     current: &mut Arc<ApiKeyFile>,
     path: &Path,

@@ -7,7 +7,7 @@ pub(super) struct Barrier {
     /// The name from `Protections::all_missing_from`.
     pub(super) name: &'static str,
     /// A route that has one of these keys has made its own decision. Errors refer to the first key,
-    /// which tells the importer what to write.
+    /// so that the importer can write that key.
     pub(super) stated_by: &'static [&'static str],
     /// Like `stated_by`, for a site. A site that only blocks some clients admits all others, which
     /// may be unintended.

@@ -20,9 +20,9 @@ use super::schedule::{
 };
 use super::{BackendNames, Channel, Table, Update};
 
-/// How much longer than the last successful lookup the lookup of a short name may take before it counts as failed. Docker
-/// responds immediately for a running container, but forwards the query for a stopped container to
-/// other name servers, which may never respond.
+/// How much longer than the last successful lookup the lookup of a short name may take before it
+/// counts as failed. Docker responds immediately for a running container, but forwards the query for a
+/// stopped container to other name servers, which may never respond.
 const CONFIRMATION_GRACE: Duration = Duration::from_millis(500);
 
 /// The state of one name's lookups.
