@@ -32,6 +32,10 @@ const CLIENT_DESCRIPTIONS: [&str; 14] = [
 const BROWSER_PREFIXES: [&str; 4] =
     ["sec-fetch-", "sec-ch-", "upgrade-insecure-requests", "if-none-match"];
 
+/// Video players identify each playback in these headers. Their names look secret, but no backend
+/// selects a segment by them.
+const PLAYBACK_HEADERS: [&str; 2] = ["cmcd-session", "x-playback-session-id"];
+
 /// The request headers that carry credentials on a route.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct CredentialNames {
@@ -47,7 +51,8 @@ impl CredentialNames {
         public: impl IntoIterator<Item = &'a str>,
     ) -> Self {
         let is_addition = |name: &&str| {
-            !names_secret(name) && !CLIENT_DESCRIPTIONS.iter().any(|known| is_alias(name, known))
+            !is_secret_by_name(name)
+                && !CLIENT_DESCRIPTIONS.iter().any(|known| is_alias(name, known))
         };
         let listed = listed.into_iter().filter(is_addition);
         let mut headers: Vec<Box<str>> =
@@ -70,7 +75,7 @@ impl CredentialNames {
     pub fn contains(&self, name: &str) -> bool {
         let is_secret = Mask([&self.listed, SecretNames::NONE]).lists_header(name)
             || !BROWSER_PREFIXES.iter().any(|prefix| starts_with_alias(name, prefix))
-                && names_secret(name);
+                && is_secret_by_name(name);
         is_secret && !self.is_public(name)
     }
 
@@ -155,4 +160,8 @@ pub enum CredentialKind {
     Cookie,
     /// In one of [`Credentials::other_headers`].
     OtherHeader,
+}
+
+fn is_secret_by_name(name: &str) -> bool {
+    names_secret(name) && !PLAYBACK_HEADERS.iter().any(|known| is_alias(name, known))
 }

@@ -18,7 +18,7 @@ pub(super) struct ResponseChanges<'a> {
 
 /// The request headers to which the configuration of one rule gives a meaning.
 pub(super) struct RuleHeaders {
-    /// The limit keys, and the headers in `redact_headers`.
+    /// The limit keys, the token headers, and the headers in `redact_headers`.
     secret: Vec<String>,
     /// The lowercase names in `require.headers`.
     required: Vec<String>,
@@ -36,6 +36,10 @@ impl RuleHeaders {
                     secret.push(name.as_str().to_owned());
                 }
             }
+        }
+        for auth in rule.auth.iter().chain(rule.all_routes().flat_map(|route| &route.auth)) {
+            secret.extend(auth.jwt.iter().flatten().filter_map(|jwt| jwt.header.clone()));
+            secret.extend(auth.api_keys.iter().filter_map(|keys| keys.header.clone()));
         }
         if let Some(address) = rule.client_ip_header.as_ref().and_then(|ip| ip.name.as_ref()) {
             secret.retain(|name| !name.eq_ignore_ascii_case(address));

@@ -39,6 +39,13 @@ async fn limit_keys_and_redacted_headers_are_credentials() {
         (route(format!("rate_limit: {limit}")), ""),
         (format!("shared_limits: {{ a: {limit} }}, {}", route("use_limits: [a]".into())), ""),
         (String::new(), "access_log: { redact_headers: [X-Team] }"),
+        (
+            route(
+                "auth: { jwt: { issuer: 'https://127.0.0.1:1', audience: a, header: X-Team } }"
+                    .into(),
+            ),
+            "",
+        ),
     ] {
         let site =
             Site::start_with(&format!("cache: {{ default_ttl: 10m }}, {keys}"), top_level).await;
@@ -67,6 +74,7 @@ async fn headers_that_identify_no_user_do_not_count() {
         ("cache: { public_headers: [X-Session-*] }".to_owned(), "X-Session-Region: eu"),
         ("cache: { public_headers: ['*'] }".to_owned(), "Cookie: a=1|Authorization: a|X-Key: a"),
         ("cache: { ignore_cookies: ['*'] }".to_owned(), "Cookie: a=1; b=2"),
+        ("cache: true".to_owned(), "X-Playback-Session-Id: 1|CMCD-Session: sid=1"),
         ("cache: true, request_headers: { set: { X-Api-Key: lb } }".to_owned(), "X-Api-Key: a"),
         ("cache: true, require: { headers: { X-Secret: a } }".to_owned(), "X-Secret: a"),
         (format!("cache: true, {sticky_route}"), "Cookie: tg-0123abcd=a"),
