@@ -248,7 +248,7 @@ pub(crate) fn configured_client(args: &NodeArgs, path: &Path, is_named: bool) ->
     }
     let node =
         if is_named { LocalNode::read_named(path)? } else { LocalNode::read_trusted(path).ok()? };
-    tidegate_config::load(path).ok()?;
+    tidegate_config::load_stored(path).ok()?;
     let token = match token_file(args) {
         Some(file) => Some(read_token(&file).ok()?),
         None => node.token_to_send(&node.target),

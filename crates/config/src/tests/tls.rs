@@ -977,6 +977,10 @@ fn expired_client_ca_and_overdue_crl_fail_a_check_but_not_a_boot() {
             assert_eq!(load(&path("lb.yaml")).unwrap().plan.written.unsafe_settings().len(), 1);
         }
     }
+    let bundle = ["old.crt", "ca.crt"].map(|name| fs::read(path(name)).unwrap()).concat();
+    fs::write(path("both.crt"), bundle).unwrap();
+    let warnings = dir.warnings(&format!("tls: {{ {TLS}, client_ca: both.crt }}"));
+    assert!(warnings.concat().contains("so its clients are rejected"), "{warnings:?}");
 }
 
 #[test]

@@ -309,10 +309,18 @@ fn client_auth_plan(
 /// Reports expired CAs and overdue CRLs. The plan is already safe, because handshakes ignore them.
 fn check_lapses(plan: &ClientsPlan, field_path: &str, diagnostics: &mut Diagnostics<'_>) {
     let now_ms = time::unix_ms();
-    for lapse in plan.lapses().iter().filter(|lapse| lapse.at_ms <= now_ms) {
+    let (past, future): (Vec<_>, Vec<_>) =
+        plan.lapses().into_iter().partition(|lapse| lapse.at_ms <= now_ms);
+    let has_valid_ca = future.iter().any(|lapse| lapse.item.kind != ExpiringKind::RevocationList);
+    for lapse in past {
         let is_crl = lapse.item.kind == ExpiringKind::RevocationList;
-        let key = if is_crl { "client_crl" } else { "client_ca" };
-        diagnostics.unsafe_setting(&format!("{field_path}.{key}"), lapse.problem(), lapse.hint());
+        let field = format!("{field_path}.{}", if is_crl { "client_crl" } else { "client_ca" });
+        if !is_crl && has_valid_ca {
+            // Bundles keep retired CAs. Their expiry must not block unrelated changes.
+            diagnostics.warn(&field, lapse.problem(), lapse.hint());
+        } else {
+            diagnostics.unsafe_setting(&field, lapse.problem(), lapse.hint());
+        }
     }
 }
 
