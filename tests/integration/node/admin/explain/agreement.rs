@@ -67,12 +67,17 @@ async fn explanations_agree_with_the_data_plane() {
     let (mut rng, dir) = (StdRng::seed_from_u64(seed), tempfile::tempdir().unwrap());
     fs::write(dir.path().join("users"), format!("a:{}\n", bcrypt::hash("b", 4).unwrap())).unwrap();
     let (host, backends) = (unique_host(), [named_backend("0").await, named_backend("1").await]);
-    let config = |rng: &mut StdRng| {
-        random_config(rng)
+    let config = |rng: &mut StdRng| loop {
+        let text = random_config(rng)
             .replace("HOST", &host.to_string())
             .replace("@0", &format!("'{}'", backends[0].address))
             .replace("@1", &format!("'{}'", backends[1].address))
-            .replace("DIR", dir.path().to_str().unwrap())
+            .replace("DIR", dir.path().to_str().unwrap());
+        match tidegate_config::parse(&text, "lb.yaml", dir.path()) {
+            Ok(_) => break text,
+            // Random routes often drop each other's protection.
+            Err(errors) => assert!(errors.to_string().contains("bypasses"), "{errors}"),
+        }
     };
     let node = TestNode::start(host, &config(&mut rng)).await;
     let mut cases = Vec::new();
