@@ -35,6 +35,8 @@ restart)
     flock 9
     exec_setting ExecStart </dev/null >>/run/journal 2>&1 &
     echo $! >&9
+    # The unit has Type=notify, so systemctl returns only once the node listens, here on port 9900.
+    while kill -0 $! 2>/dev/null && ! grep -q ':26AC 0*:0000 0A' /proc/net/tcp; do sleep 0.05; done
     ;;
 *) echo "systemctl $1 is not simulated" >&2; exit 1 ;;
 esac

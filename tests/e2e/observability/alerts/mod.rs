@@ -92,7 +92,7 @@ scenarios! {
     cluster::two_nodes_advertise_one_address [] => ["TidegateDuplicateNode"];
     cluster::state_is_copied_with_encrypted_gossip [] => ["TidegateClonedNode"];
     cluster::state_is_copied_with_plaintext_gossip [] => ["TidegateClonedNode"];
-    cluster::another_cluster_lists_this_node [] => [r#"TidegateGossipDropped{reason="bad_label"}"#];
+    cluster::another_cluster_lists_this_node [] => [r#"TidegateGossipDropped{reason="bad_seal"}"#];
     cluster::migration_to_keys_is_not_finished [] => ["TidegateGossipPlaintext"];
     cluster::floating_ip_lists_no_node [] => ["TidegateFloatingIpUnheld"];
     cluster::state_directory_breaks [] => ["TidegateStateNotWritten"];

@@ -152,7 +152,7 @@ fn configured_secrets_reach_no_span() {
     let (collector, backend) = (Collector::start("http", None), Backend::http("b"));
     let (listen, app) = (free_loopback_addr(), backend.address());
     let keys = format!(
-        "routes: [{{ match: {{ path_prefix: '/hook/${{TOKEN:-x}}' }}, backends: ['{app}'], \
+        "routes: [{{ name: hook, match: {{ path_prefix: '/hook/${{TOKEN:-x}}' }}, backends: ['{app}'], \
          rewrite: '/hunter2/${{TOKEN:-x}}/send', \
          auth: {{ forward: 'http://{app}/hunter2/${{TOKEN:-x}}', timeout: 30s }} }}]"
     );
@@ -161,7 +161,7 @@ fn configured_secrets_reach_no_span() {
     node.relaunch_with(command);
     node.wait_ready();
     http_get(listen, "/hook/hunter2~a/send?a=hunter2~a").unwrap();
-    collector.span(json!({ "name": "GET hook-***", "url.path": "/hook/***/send" }));
+    collector.span(json!({ "name": "GET hook", "url.path": "/hook/***/send" }));
     collector.span(json!({ "name": "GET auth", "url.full": format!("http://{app}/***") }));
     collector.span(json!({ "name": "GET", "url.full": format!("http://{app}/***/send") }));
     assert!(!collector.server.output().contains("hunter2"));
