@@ -32,6 +32,22 @@ const CLIENT_DESCRIPTIONS: [&str; 14] = [
 const BROWSER_PREFIXES: [&str; 4] =
     ["sec-fetch-", "sec-ch-", "upgrade-insecure-requests", "if-none-match"];
 
+/// The prefixes of the headers in which sign-in proxies in front of tidegate name the user.
+const IDENTITY_PREFIXES: [&str; 12] = [
+    "cf-access-authenticated-user",
+    "remote-email",
+    "remote-user",
+    "x-amzn-oidc-",
+    "x-auth-request-",
+    "x-auth-user",
+    "x-forwarded-email",
+    "x-forwarded-user",
+    "x-goog-authenticated-user-",
+    "x-ms-client-principal",
+    "x-remote-user",
+    "x-webauth-user",
+];
+
 /// Video players identify each playback in these headers. Their names look secret, but no backend
 /// selects a segment by them.
 const PLAYBACK_HEADERS: [&str; 2] = ["cmcd-session", "x-playback-session-id"];
@@ -163,5 +179,6 @@ pub enum CredentialKind {
 }
 
 fn is_secret_by_name(name: &str) -> bool {
-    names_secret(name) && !PLAYBACK_HEADERS.iter().any(|known| is_alias(name, known))
+    IDENTITY_PREFIXES.iter().any(|prefix| starts_with_alias(name, prefix))
+        || names_secret(name) && !PLAYBACK_HEADERS.iter().any(|known| is_alias(name, known))
 }

@@ -30,6 +30,13 @@ async fn credentials_share_only_responses_that_allow_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn identity_headers_of_sign_in_proxies_are_credentials() {
+    let site = Site::start("cache: true").await;
+    assert_kept_apart(&site, "GET /a", "Remote-User: ann", FRESH).await;
+    assert_kept_apart(&site, "GET /b", "X-MS-CLIENT-PRINCIPAL-NAME: ann", FRESH).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn limit_keys_and_redacted_headers_are_credentials() {
     let limit = "{ key: [\"header:User-Agent\", \"header:X-Team\"], limit: 100, window: 1m }";
     let route =
