@@ -181,6 +181,30 @@ fn keyless_cluster_gets_a_key_without_a_failed_request() {
 
 #[test]
 #[ignore = "release: needs the previous release"]
+fn upgrade_rejects_a_first_key_that_would_split_the_cluster() {
+    let Some(_permit) = acquire_permit(&[Requirement::EarlierReleases]) else { return };
+    let backend = Backend::http("b");
+    let members = start_keyless_cluster(&backend);
+    let first = &members[0];
+    generate_keys(&first.node.path("cluster.keys"));
+    first.add_cluster_settings("  keys_file: cluster.keys\n");
+    first.node.install(&binary());
+    let error = first.node.command("upgrade").unwrap_err();
+    assert!(error.contains("`cluster.accept_plaintext_until`"), "{error}");
+    assert!(!first.is_encrypted());
+    wait_for_convergence(&members);
+
+    // The rejected attempt must not tie the node's state to the first key file.
+    fs::remove_file(first.node.path("cluster.keys")).unwrap();
+    generate_keys(&first.node.path("cluster.keys"));
+    first.add_cluster_settings("  accept_plaintext_until: '2126-01-01T00:00:00Z'\n");
+    first.upgrade();
+    assert!(first.is_encrypted());
+    wait_for_convergence(&members);
+}
+
+#[test]
+#[ignore = "release: needs the previous release"]
 fn keyless_node_refuses_the_upgrade_and_restarts_with_only_its_known_peers() {
     let Some(_permit) = acquire_permit(&[Requirement::EarlierReleases]) else { return };
     let backend = Backend::http("b");

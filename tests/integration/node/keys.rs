@@ -178,5 +178,7 @@ async fn plaintext_gossip_status_explains_how_to_enable_encryption() {
     let gossip = server.get_json::<Status>("/api/v1/status").await.gossip.unwrap();
     assert!(!gossip.authenticated && gossip.keys.is_empty());
     assert!(gossip.advice.contains("`tidegate keys generate --file cluster.keys`"));
+    assert!(gossip.advice.contains("--keep-usage"));
+    assert!(gossip.advice.contains("accept_plaintext_until"));
     assert!(server.metrics().await.contains("\ntidegate_gossip_authenticated 0\n"));
 }

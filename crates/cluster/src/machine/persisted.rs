@@ -61,12 +61,8 @@ impl GossipMachine {
     /// For example, a peer holds 60 of 100 permits during an upgrade of this node. The new process
     /// sees no members at first, and would otherwise treat those 60 as free.
     pub fn resume(&mut self, now: Instant) {
-        // `GossipMachine::state` gives the same time to the live peers and to the departed members.
-        let State { peers, departed, .. } = &self.setup.state;
-        let live = peers
-            .iter()
-            .filter(|(peer, seen_ms)| **seen_ms == departed.at_ms && **peer != self.setup.address);
-        self.protocols.permits.wait_for_peers(now, live.map(|(peer, _)| *peer).collect());
+        let live = self.setup.state.live_peers(self.setup.address).collect();
+        self.protocols.permits.wait_for_peers(now, live);
     }
 
     /// Updates the saved list of peers to contact after a restart when a member's state changes.

@@ -63,6 +63,13 @@ impl State {
         known
     }
 
+    /// The peers that were live when the node at `own_address` took this snapshot.
+    pub fn live_peers(&self, own_address: SocketAddr) -> impl Iterator<Item = SocketAddr> {
+        // `GossipMachine::state` gives the same time to the live peers and to the departed members.
+        let live = self.peers.iter().filter(|(_, seen_ms)| **seen_ms == self.departed.at_ms);
+        live.map(|(peer, _)| *peer).filter(move |peer| *peer != own_address)
+    }
+
     /// Drops expired peers, then the least recently seen peers beyond `MAX_SAVED_PEERS`.
     pub fn prune(&mut self, unix_ms: u64) {
         self.peers.retain(|_, last_seen| unix_ms.saturating_sub(*last_seen) < PEER_RETENTION_MS);

@@ -40,10 +40,20 @@ fn cluster_without_a_key_is_rejected_on_any_address() {
             assert!(error.contains("`tidegate keys generate --file "), "{error}");
             assert!(error.contains("TIDEGATE_CLUSTER_SECRET"), "{error}");
             assert!(error.contains("set it for this command"), "{error}");
+            assert!(error.contains("`--keep-usage`"), "{error}");
+            assert!(error.contains("`accept_plaintext_until`"), "{error}");
             assert!(!error.contains("insecure"), "{error}");
         }
     }
     load_cluster("enabled: false", None).unwrap();
+}
+
+#[test]
+fn missing_key_error_mentions_an_existing_secret_before_a_new_key() {
+    let error = load_cluster("shared_config: true", None).unwrap_err();
+    let (before, after) = error.split_once("keys generate").unwrap();
+    assert!(before.contains("/etc/default/tidegate"), "{error}");
+    assert!(!after.contains("keys generate"), "{error}");
 }
 
 #[test]

@@ -18,7 +18,8 @@ fn cache_address(cluster: &file::Cluster, diagnostics: &mut Diagnostics<'_>) -> 
     let address = cluster.cache_addr.as_ref()?.0;
     if !has_keys(cluster, diagnostics) {
         let message = "requires cluster keys, which authenticate and encrypt its connections";
-        diagnostics.error("cluster.cache_addr", message, ENCRYPTION_HINT);
+        let hint = missing_keys_hint(cluster, diagnostics);
+        diagnostics.error("cluster.cache_addr", message, hint);
     }
     Some(address)
 }
@@ -32,7 +33,8 @@ fn shared_config(
     const FIELD: &str = "cluster.shared_config";
     if cluster.shared_config && !has_keys(cluster, diagnostics) {
         let message = "requires cluster keys, which authenticate and encrypt the replication";
-        diagnostics.error(FIELD, message, ENCRYPTION_HINT);
+        let hint = missing_keys_hint(cluster, diagnostics);
+        diagnostics.error(FIELD, message, hint);
     }
     if cluster.shared_config && !has_state_dir {
         let message = "requires `state_dir`, where the node stores the revisions";
@@ -91,8 +93,18 @@ pub(super) fn plan(
 }
 
 /// The hint for errors about plaintext gossip.
-pub(super) const ENCRYPTION_HINT: &str =
-    "encrypt gossip (`tidegate keys generate` creates a file for `keys_file`)";
+pub(super) const ENCRYPTION_HINT: &str = "encrypt gossip (`tidegate keys generate` creates a file for `keys_file`; a running cluster \
+     also needs `--keep-usage` and `accept_plaintext_until`)";
+
+/// The hint for a setting that requires keys. It must not advise a new key if the nodes may have a
+/// secret that only this process lacks.
+fn missing_keys_hint(cluster: &file::Cluster, diagnostics: &Diagnostics<'_>) -> &'static str {
+    if cluster.insecure || diagnostics.lacks_node {
+        ENCRYPTION_HINT
+    } else {
+        "fix the error for `cluster` first"
+    }
+}
 
 /// Whether `keys_file` or `secret` is set. A rejected value already has its own error.
 pub(super) fn has_keys(cluster: &file::Cluster, diagnostics: &Diagnostics<'_>) -> bool {
@@ -118,11 +130,13 @@ fn check_authentication(cluster: &file::Cluster, dir: &Path, diagnostics: &mut D
         (false, false) => {
             let message = "has no key, so nothing authenticates the other nodes";
             let hint = format!(
-                "run `tidegate keys generate --file {}`, copy that file to every node and add \
-                 `keys_file: cluster.keys`, or give every node the same \
-                 {CLUSTER_SECRET_VARIABLE}. If the nodes already have that variable, set it for this \
-                 command too. If they run without a key, follow \"Migrating from plaintext\" in the \
-                 manual",
+                "if the nodes already have {CLUSTER_SECRET_VARIABLE}, set it for this command too \
+                 (the service reads it from /etc/default/tidegate). For a new cluster, run \
+                 `tidegate keys generate --file {}`, copy that file to every node and add \
+                 `keys_file: cluster.keys`, or give every node the same {CLUSTER_SECRET_VARIABLE}. \
+                 If the nodes already run without a key, generate the file with `--keep-usage`, and \
+                 also set `accept_plaintext_until` to the end of the rollout; see \"Migrating from \
+                 plaintext\" in the manual",
                 dir.join("cluster.keys").display()
             );
             diagnostics.unsafe_setting("cluster", message, hint);

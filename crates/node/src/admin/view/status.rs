@@ -45,7 +45,8 @@ const UNAUTHENTICATED_WARNING: &str = "anyone who reaches the gossip port can jo
 /// The warning for unauthenticated gossip on a loopback address.
 const LOOPBACK_WARNING: &str = "only processes on this host can join; before adding other hosts";
 const KEYS_HINT: &str = "encrypt gossip: run `tidegate keys generate --file cluster.keys`, copy the \
-     file to every node and set `cluster.keys_file`";
+     file to every node and set `cluster.keys_file`. To keep the running cluster together, generate \
+     the file with `--keep-usage`, and set `cluster.accept_plaintext_until` to the end of the rollout";
 
 /// Collects the status from the services that own its parts.
 pub(crate) struct StatusView {

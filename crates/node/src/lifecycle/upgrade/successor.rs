@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use tidegate_admin::caller::{self, Caller};
 use tidegate_base::common::events::EventKind;
+use tidegate_base::common::time;
 use tidegate_base::common::version::version;
 use tidegate_cluster::overrides::Overrides;
+use tidegate_cluster::state::State;
 use tidegate_cluster::{Cluster, StartupSync, SuspendedState};
 use tidegate_config::Plan;
 use tidegate_limits::LimiterRegistry;
@@ -20,7 +22,7 @@ use super::accounting::ProcessGroup;
 use super::frame::Attachments;
 use super::link::{Incoming, Link};
 use super::monitor::ProcessMonitor;
-use super::protocol::{Handover, Membership, Prepared, Request};
+use super::protocol::{Handover, Membership, Offer, Prepared, Request};
 use super::state;
 use super::takeover::{PREDECESSOR_GONE, Takeover};
 use crate::change::check::{Change, ChangeCheck};
@@ -103,6 +105,7 @@ impl Successor {
         };
         let Handover { state, buckets_length, sender, earlier, quic, pools, services } = *handover;
         let state = state::import_state(&state, &self.overrides)?;
+        check_first_key(&takeover.offer, &state, &self.node.config.boot_plan, time::unix_ms())?;
         let map = self.moved_pools.map_from(Some(pools));
         self.check.check_change(Change::Upgrade(&map)).await?;
         self.moved_pools.inherit_overrides_at_upgrade(&map);
@@ -175,6 +178,27 @@ impl Successor {
             self.node.events.tell(EventKind::NodeUpgraded, &self.node.name, text)
         });
     }
+}
+
+/// Rejects a first key that would separate the node from its live plaintext peers. Each side would
+/// grant the whole quota and keep its own bans.
+fn check_first_key(offer: &Offer, state: &State, plan: &Plan, now_ms: u64) -> Result<(), String> {
+    let (Some(running), Some(address), Some(next)) = (&offer.owner, offer.address, &plan.cluster)
+    else {
+        return Ok(());
+    };
+    let adds_first_key = !running.has_keys() && next.keys.is_some();
+    let accepts_plaintext = next.plaintext_until.is_some_and(|until| until > now_ms);
+    if !adds_first_key || accepts_plaintext {
+        return Ok(());
+    }
+    let Some(peer) = state.live_peers(address).next() else { return Ok(()) };
+    Err(format!(
+        "the new key would separate this node from its plaintext peers, such as {peer}; on every \
+         node, set `cluster.accept_plaintext_until` to a future time by which all nodes will be \
+         upgraded. To keep the usage of rate limits, create the key file with `tidegate keys \
+         generate --keep-usage`"
+    ))
 }
 
 /// Waits until the node no longer counts as isolated, since that could reject limited requests.

@@ -147,6 +147,11 @@ impl OwnerRecord {
         &self.nodes - &self.unchecked
     }
 
+    /// Whether the node has gossip keys.
+    pub(crate) fn has_keys(&self) -> bool {
+        self.salt_hash.is_some()
+    }
+
     /// Whether both records have the same label and key file.
     pub(super) fn has_credentials_of(&self, other: &OwnerRecord) -> bool {
         self.label == other.label && self.salt_hash == other.salt_hash
