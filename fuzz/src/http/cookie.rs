@@ -31,9 +31,9 @@ pub fn fuzz(bytes: &[u8]) {
         let remaining = [Field { name: "Cookie", value: remaining }];
         assert!(cookies(&remaining).eq(cookies(&original).filter(|(other, _)| *other != name)));
 
-        if let Some(placement) = keys.read(name, value) {
+        if let Some(placement) = keys.read(name, value, 0) {
             let mut encoded = Vec::new();
-            keys.write(&mut encoded, name, placement, [0; 12]);
+            keys.write(&mut encoded, name, placement, [0; 12], 0);
             assert_eq!(encoded, value);
         }
     }

@@ -9,6 +9,9 @@
 //! from the others. Encryption prevents a client from choosing or identifying a backend. Without
 //! keys the placement is readable, but its hashes are meaningful only among the route's backends.
 //!
+//! While a cluster gets its first key, some nodes can read only plaintext. Nodes with the key
+//! therefore write plaintext until `accept_plaintext_until`, and read it for another hour.
+//!
 //! AES-256-GCM-SIV is used because all nodes generate random nonces. A nonce collision reveals only
 //! whether two placements are equal.
 
@@ -27,6 +30,9 @@ const PLACEMENT_LEN: usize = 17;
 const TAG_LEN: usize = 16;
 const PLAINTEXT_COOKIE_LEN: usize = 1 + PLACEMENT_LEN;
 const ENCRYPTED_COOKIE_LEN: usize = 1 + NONCE_LEN + PLACEMENT_LEN + TAG_LEN;
+/// How long plaintext cookies stay valid after nodes have stopped writing them, so that active
+/// clients get an encrypted cookie for the same backend.
+const PLAINTEXT_GRACE_SECS: u64 = 3600;
 
 /// A random nonce, generated for each cookie.
 pub type CookieNonce = [u8; NONCE_LEN];
@@ -74,6 +80,8 @@ pub struct CookieKeys {
     salt: u64,
     /// The first key encrypts, and all keys decrypt. If empty, cookies are not encrypted.
     keys: ArcSwap<Vec<CookieKey>>,
+    /// Until this time, in Unix seconds, the cluster may have nodes without keys.
+    plaintext_until: Option<u64>,
 }
 
 struct CookieKey {
@@ -85,6 +93,12 @@ impl CookieKeys {
     /// Creates an empty key set.
     pub fn new(salt: u64) -> CookieKeys {
         CookieKeys { salt, ..CookieKeys::default() }
+    }
+
+    /// Keeps cookies readable for nodes without keys until `until_ms`, in Unix milliseconds.
+    #[must_use]
+    pub fn with_plaintext_until(self, until_ms: Option<u64>) -> CookieKeys {
+        CookieKeys { plaintext_until: until_ms.map(|until_ms| until_ms / 1000), ..self }
     }
 
     /// Replaces the keys with keys derived from `roots`. The first is the primary encryption key.
@@ -123,18 +137,21 @@ impl CookieKeys {
     }
 
     /// Writes `placement` as the base64 value of the cookie `cookie_name`. The value consists of
-    /// the key ID, the nonce, the ciphertext and the tag. Writes nothing if encryption fails.
+    /// the key ID, the nonce, the ciphertext and the tag. Writes nothing if encryption fails. `now`
+    /// is in Unix seconds.
     pub fn write(
         &self,
         out: &mut Vec<u8>,
         cookie_name: &[u8],
         placement: Placement,
         nonce: CookieNonce,
+        now: u32,
     ) {
         let placement = placement.to_bytes();
         let keys = self.keys.load();
-        let Some(CookieKey { id, key }) = keys.first() else {
-            // Without keys, the value is a zero byte followed by the plaintext.
+        let primary = if self.has_keyless_nodes(now) { None } else { keys.first() };
+        let Some(CookieKey { id, key }) = primary else {
+            // Without encryption, the value is a zero byte followed by the plaintext.
             let mut bytes = [0; PLAINTEXT_COOKIE_LEN];
             bytes[1..].copy_from_slice(&placement);
             return write_base64(out, &bytes);
@@ -153,15 +170,16 @@ impl CookieKeys {
     }
 
     /// Decodes the `value` of the cookie `cookie_name`. Returns `None` if it is malformed, or if
-    /// keys exist and none of them encrypted it for that name.
-    pub fn read(&self, cookie_name: &[u8], value: &[u8]) -> Option<Placement> {
+    /// encryption is required at `now`, in Unix seconds, and no key encrypted it for that name.
+    pub fn read(&self, cookie_name: &[u8], value: &[u8], now: u32) -> Option<Placement> {
         let mut bytes = [0; ENCRYPTED_COOKIE_LEN];
         let length = Base64UrlUnpadded::decode(value, &mut bytes).ok()?.len();
         let keys = self.keys.load();
         let key_id = bytes[0];
-        if keys.is_empty() {
-            // The key ID 0 marks a plaintext cookie.
-            if length != PLAINTEXT_COOKIE_LEN || key_id != 0 {
+        // The key ID 0 marks a plaintext cookie.
+        if length == PLAINTEXT_COOKIE_LEN && key_id == 0 {
+            let valid_until = self.plaintext_until.map_or(0, |until| until + PLAINTEXT_GRACE_SECS);
+            if !keys.is_empty() && u64::from(now) >= valid_until {
                 return None;
             }
             return Placement::from_bytes(&bytes[1..PLAINTEXT_COOKIE_LEN]);
@@ -175,6 +193,17 @@ impl CookieKeys {
         // Compares the tag in constant time.
         let placement = key.key.open_in_place(nonce, Aad::from(cookie_name), ciphertext).ok()?;
         Placement::from_bytes(placement)
+    }
+
+    /// Whether the valid cookie `value` is plaintext, although cookies are encrypted at `now`.
+    pub fn needs_encryption(&self, value: &[u8], now: u32) -> bool {
+        let is_plaintext =
+            value.len() == Base64UrlUnpadded::encoded_len(&[0; PLAINTEXT_COOKIE_LEN]);
+        is_plaintext && !self.has_keyless_nodes(now) && !self.keys.load().is_empty()
+    }
+
+    fn has_keyless_nodes(&self, now: u32) -> bool {
+        self.plaintext_until.is_some_and(|until| u64::from(now) < until)
     }
 }
 
@@ -194,8 +223,8 @@ mod tests {
 
     use super::*;
 
-    const PLACEMENT: Placement =
-        Placement { address: 1 << 40, name: 7, group: 2, issued_at: 1_700_000_000 };
+    const NOW: u32 = 1_700_000_000;
+    const PLACEMENT: Placement = Placement { address: 1 << 40, name: 7, group: 2, issued_at: NOW };
 
     /// A key set with one deterministic key for each of `ids`. The first key encrypts.
     fn keys(ids: &[u8]) -> CookieKeys {
@@ -210,7 +239,7 @@ mod tests {
 
     fn cookie_value(keys: &CookieKeys, nonce: u8) -> Vec<u8> {
         let mut out = Vec::new();
-        keys.write(&mut out, b"tg-1", PLACEMENT, [nonce; NONCE_LEN]);
+        keys.write(&mut out, b"tg-1", PLACEMENT, [nonce; NONCE_LEN], NOW);
         out
     }
 
@@ -255,9 +284,28 @@ mod tests {
             (&[1], &[], false),
         ] {
             let value = cookie_value(&keys(writer), 5);
-            let read = keys(reader).read(b"tg-1", &value);
+            let read = keys(reader).read(b"tg-1", &value, NOW);
             assert_eq!(read, is_readable.then_some(PLACEMENT), "{writer:?} {reader:?}");
         }
+    }
+
+    #[test]
+    fn plaintext_is_written_until_the_deadline_and_read_for_another_hour() {
+        let (plaintext, encrypted) = (cookie_value(&keys(&[]), 5), cookie_value(&keys(&[1]), 5));
+        for (deadline, written, is_valid) in [
+            (NOW + 1, &plaintext, true),
+            (NOW, &encrypted, true),
+            (NOW - 3599, &encrypted, true),
+            (NOW - 3600, &encrypted, false),
+        ] {
+            let keys = keys(&[1]).with_plaintext_until(Some(u64::from(deadline) * 1000));
+            assert_eq!(&cookie_value(&keys, 5), written, "{deadline}");
+            assert_eq!(keys.read(b"tg-1", &plaintext, NOW), is_valid.then_some(PLACEMENT));
+            assert_eq!(keys.read(b"tg-1", &encrypted, NOW), Some(PLACEMENT));
+            assert_eq!(keys.needs_encryption(&plaintext, NOW), deadline <= NOW);
+            assert!(!keys.needs_encryption(&encrypted, NOW));
+        }
+        assert!(!keys(&[]).needs_encryption(&plaintext, NOW));
     }
 
     #[test]
@@ -265,14 +313,14 @@ mod tests {
         let keys = keys(&[9]);
         let (one, other) = (cookie_value(&keys, 1), cookie_value(&keys, 2));
         assert_ne!(one[20..], other[20..], "each nonce gives a different ciphertext");
-        assert_eq!(keys.read(b"tg-2", &one), None, "the value is bound to the cookie name");
+        assert_eq!(keys.read(b"tg-2", &one, NOW), None, "the value is bound to the cookie name");
         for index in 0..one.len() {
             let mut changed = one.clone();
             changed[index] = if changed[index] == b'A' { b'B' } else { b'A' };
-            assert_eq!(keys.read(b"tg-1", &changed), None, "{index}");
-            assert_eq!(keys.read(b"tg-1", &one[..index]), None, "{index}");
+            assert_eq!(keys.read(b"tg-1", &changed, NOW), None, "{index}");
+            assert_eq!(keys.read(b"tg-1", &one[..index], NOW), None, "{index}");
         }
-        assert_eq!(keys.read(b"tg-1", &[&one[..], b"A"].concat()), None);
+        assert_eq!(keys.read(b"tg-1", &[&one[..], b"A"].concat(), NOW), None);
     }
 
     #[test]

@@ -168,6 +168,7 @@ fn standalone_deps(
     takeover: Option<&Takeover>,
 ) -> Result<RuleDeps, BootError> {
     let salt = plan.cluster.as_ref().map_or(0, |cluster| cluster.client_salt());
+    let plaintext_until = plan.cluster.as_ref().and_then(|cluster| cluster.plaintext_until);
     Ok(RuleDeps {
         resolver: Resolver::from_system()?,
         carryover: takeover.map(Takeover::carryover).unwrap_or_default(),
@@ -182,7 +183,7 @@ fn standalone_deps(
         close_notify: Arc::default(),
         tickets: TicketKeys::new(),
         managed: Arc::default(),
-        cookie_keys: Arc::new(CookieKeys::new(salt)),
+        cookie_keys: Arc::new(CookieKeys::new(salt).with_plaintext_until(plaintext_until)),
         caches: Arc::default(),
         jwt_keys: Arc::default(),
         revocations: Arc::default(),

@@ -41,8 +41,9 @@ pub(super) fn cookie(fixture: &Fixture) {
     let cookie = fixture.text("cookie.txt");
     let (name, value) = cookie.trim().split_once('=').unwrap();
     assert_eq!(name, format!("tg-{:08x}", cookie_keys.scope("web")));
-    let placement = cookie_keys.read(name.as_bytes(), value.as_bytes()).unwrap();
-    assert!((time::unix_ms() / 1000).abs_diff(placement.issued_at.into()) < 3600);
+    let now = u32::try_from(time::unix_ms() / 1000).unwrap();
+    let placement = cookie_keys.read(name.as_bytes(), value.as_bytes(), now).unwrap();
+    assert!(now.abs_diff(placement.issued_at) < 3600);
 
     let pool = node.pool("web");
     let ids = pool.active_view().candidates;

@@ -91,7 +91,8 @@ struct ParsedCookie {
     backend: StickyBackend,
     /// The cookie names one of the route's backends, healthy or not.
     is_route_backend: bool,
-    /// Half of the cookie's lifetime or of the drain timeout has passed, so it must be renewed.
+    /// Half of the cookie's lifetime or of the drain timeout has passed, or the cookie is not
+    /// encrypted yet, so it must be renewed.
     needs_renewal: bool,
     is_expired: bool,
 }
@@ -262,7 +263,7 @@ impl StickySessions {
             plan.sticky_cookies(fields).filter(move |(scope, ..)| !application.shares_path(*scope));
         let sticky_cookies = own.chain(others).take(MAX_COOKIES);
         sticky_cookies.filter_map(move |(scope, name, value)| {
-            let placement = self.keys.read(name, value)?;
+            let placement = self.keys.read(name, value, now)?;
             // The cookie may come from a node whose clock is ahead.
             let age = now.abs_diff(placement.issued_at);
             let drain_timeout = if self.has_drain_timeout {
@@ -280,7 +281,8 @@ impl StickySessions {
                 placement,
                 backend,
                 is_route_backend: has_backend(&backend),
-                needs_renewal: renewal_period > 0 && age >= renewal_period / 2,
+                needs_renewal: (renewal_period > 0 && age >= renewal_period / 2)
+                    || self.keys.needs_encryption(value, now),
                 is_expired: ttl > 0 && age > ttl,
             })
         })
@@ -344,7 +346,9 @@ impl StickySessions {
         let scopes = self.scopes_to_set(cookie, &changes);
         for scope in &scopes {
             let name = plan.cookie_name(*scope);
-            let value = |out: &mut Vec<u8>| self.keys.write(out, name.as_bytes(), next, nonce());
+            let value = |out: &mut Vec<u8>| {
+                self.keys.write(out, name.as_bytes(), next, nonce(), cookie.now)
+            };
             write_set_cookie(out, &name, value, &attributes);
         }
         let fingerprints = cookie.fingerprints.updates(&changes.started, &cookie.received, &scopes);

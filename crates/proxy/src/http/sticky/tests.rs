@@ -26,7 +26,7 @@ fn make_cookie(pool_name: &str, address: u64, age: u32) -> String {
     let name = format!("tg-{:08x}", keys.scope(pool_name));
     let placement = Placement { address, name: 0, group: 1, issued_at: NOW - age };
     let mut value = Vec::new();
-    keys.write(&mut value, name.as_bytes(), placement, [0; 12]);
+    keys.write(&mut value, name.as_bytes(), placement, [0; 12], NOW);
     format!("{name}={}", String::from_utf8(value).unwrap())
 }
 

@@ -42,10 +42,10 @@ impl Site {
         if self.nodes.len() > 1 {
             keys.publish(Keyring::from_secret(SECRET).unwrap().roots());
         }
-        let placement = keys.read(name.as_bytes(), value.as_bytes()).unwrap();
+        let placement = keys.read(name.as_bytes(), value.as_bytes(), 0).unwrap();
         let placement = Placement { issued_at: placement.issued_at - age, ..placement };
         let mut value = Vec::new();
-        keys.write(&mut value, name.as_bytes(), placement, [0; 12]);
+        keys.write(&mut value, name.as_bytes(), placement, [0; 12], 0);
         format!("Cookie: {name}={}", String::from_utf8(value).unwrap())
     }
 
