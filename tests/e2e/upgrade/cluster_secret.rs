@@ -123,6 +123,23 @@ fn last_good_copy_keeps_a_lost_secret_but_not_a_replaced_one() {
 
 #[test]
 #[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+fn doctor_and_config_export_do_not_blame_the_file_for_an_unset_secret() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
+    let gossip = free_loopback_addr();
+    let node = start("a", gossip, gossip, SECRET);
+    node.wait_ready();
+    let (Ok(output) | Err(output)) = admin(&node, "doctor");
+    assert!(output.contains("/etc/default/tidegate"), "{output}");
+    assert!(!output.contains("cannot start"), "{output}");
+
+    let config = fs::read_to_string(node.config_path()).unwrap();
+    fs::write(node.path("shared.yaml"), config + "  shared_config: true\n").unwrap();
+    let error = cli(&node.path(""), "", "config export out --config shared.yaml").unwrap_err();
+    assert!(error.contains("has no revision"), "{error}");
+}
+
+#[test]
+#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
 fn backup_and_init_write_the_derived_key() {
     let Some(_permit) = acquire_permit(&[]) else { return };
     let (gossip, dirs) = (free_loopback_addr(), [temp_dir(), temp_dir()]);
@@ -133,7 +150,8 @@ fn backup_and_init_write_the_derived_key() {
     let mut restore = Command::new(binary());
     restore.args(["restore", "--config", "lb.yaml"]).arg(node.path("archive"));
     run(restore.current_dir(&dirs[0]), TIMEOUT);
-    cli(dirs[1].path(), SECRET, "init --cluster").unwrap();
+    let output = cli(dirs[1].path(), SECRET, "init --cluster").unwrap();
+    assert!(output.contains(&format!("wrote the key of {VARIABLE}")), "{output}");
     for dir in &dirs {
         let keyring = keys_file::read(&dir.path().join("cluster.keys")).unwrap();
         assert_eq!(keyring, Keyring::from_secret(SECRET).unwrap());

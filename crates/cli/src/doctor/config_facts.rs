@@ -21,6 +21,8 @@ pub enum ConfigFileState {
     Missing,
     /// The file is invalid. Contains its name and the number of errors.
     Invalid(String, usize),
+    /// Like `Invalid`, but the errors include a `cluster` section without a usable key.
+    LacksKey(String, usize),
     /// The file is valid.
     Valid(Box<ConfigFacts>),
 }
@@ -83,6 +85,9 @@ impl ConfigFileState {
                 0 => return ConfigFileState::Valid(Box::new(ConfigFacts::new(path, &loaded))),
                 errors => errors,
             },
+            Err(errors) if errors.iter().any(|error| error.field == "cluster") => {
+                return ConfigFileState::LacksKey(path.display().to_string(), errors.len());
+            }
             Err(errors) => errors.len(),
         };
         ConfigFileState::Invalid(path.display().to_string(), errors)

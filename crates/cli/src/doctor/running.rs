@@ -14,7 +14,23 @@ use super::{CheckResult, ConfigFileState, Facts, Finding, shell_quote};
 pub(super) fn check_configuration(facts: &Facts) -> CheckResult {
     let mut findings = Vec::new();
     let needed = "a valid configuration".to_owned();
-    if let ConfigFileState::Invalid(file, errors) = &facts.file {
+    if let ConfigFileState::LacksKey(file, _) = &facts.file
+        && let Ok(node) = &facts.node
+        && node.status.config.ok
+        && node.status.gossip.as_ref().is_some_and(|gossip| !gossip.keys.is_empty())
+    {
+        findings.push(Finding {
+            measured: format!("{file} cannot be checked without the cluster secret"),
+            needed: "the node's TIDEGATE_CLUSTER_SECRET in this shell".to_owned(),
+            why: "the running node has a key, but this command does not; the service reads its \
+                  variables from /etc/default/tidegate"
+                .to_owned(),
+            command: "(set -a; . /etc/default/tidegate; tidegate doctor)".to_owned(),
+            ..Finding::default()
+        });
+    } else if let ConfigFileState::Invalid(file, errors) | ConfigFileState::LacksKey(file, errors) =
+        &facts.file
+    {
         findings.push(Finding {
             measured: format!("{file} has {}", pluralize(errors, "error")),
             needed,

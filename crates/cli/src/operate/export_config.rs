@@ -25,7 +25,7 @@ pub(crate) struct ExportConfigArgs {
 
 /// Runs `tidegate config export`.
 pub(crate) fn run(args: &ExportConfigArgs) -> Result<(), CliError> {
-    let state_dir = args.state.load()?.state_dir;
+    let state_dir = args.state.state_dir()?;
     let state_dir = state_dir.ok_or_else(|| failed("the file sets no `state_dir`"))?;
     let stored = revision_store(&state_dir).load();
     let stored =

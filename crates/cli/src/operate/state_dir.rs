@@ -32,6 +32,16 @@ impl StateDirArgs {
         Ok(tidegate_config::load_stored(self.config_file()?).map_err(invalid_config)?.plan.acme)
     }
 
+    /// Locates the state directory. This needs no cluster secret, which may be set only for the
+    /// service.
+    pub(super) fn state_dir(&self) -> Result<Option<PathBuf>, CliError> {
+        match self.key_paths()?.state_dir {
+            Some(dir) if dir.exists() => Ok(Some(dir)),
+            // The path may contain an unset variable, which only a complete load reports.
+            _ => Ok(self.load()?.state_dir),
+        }
+    }
+
     /// Locates the gossip keys. With `--state-dir`, the key file is unknown.
     pub(super) fn key_paths(&self) -> Result<KeyPaths, CliError> {
         if self.state_dir.is_some() {

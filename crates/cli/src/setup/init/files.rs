@@ -4,6 +4,7 @@ use std::os::unix::fs::chown;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use tidegate_base::common::secrecy::CLUSTER_SECRET_VARIABLE;
 use tidegate_base::common::whole_file::{Access, create, replace};
 use tidegate_cluster::transport::keyring::file as keys_file;
 
@@ -26,7 +27,12 @@ pub(super) fn install_keys(
     let access = Access { owner, ..Access::PRIVATE };
     let Some(source) = &keys.file else {
         create(&destination, keys.keyring.to_text().as_bytes(), access).map_err(write_error)?;
-        return Ok(Some(format!("created the gossip key {}", destination.display())));
+        let path = destination.display();
+        return Ok(Some(if keys.is_from_secret {
+            format!("wrote the key of {CLUSTER_SECRET_VARIABLE} to {path}")
+        } else {
+            format!("created the gossip key {path}")
+        }));
     };
     let is_same_file = fs::canonicalize(source).ok() == fs::canonicalize(&destination).ok();
     if is_same_file {

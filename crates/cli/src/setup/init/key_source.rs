@@ -13,6 +13,8 @@ pub(super) struct KeySource {
     pub(super) keyring: Keyring,
     /// The absolute path of the file that has the keys, if there is one yet.
     pub(super) file: Option<PathBuf>,
+    /// Whether the key is derived from the cluster secret.
+    pub(super) is_from_secret: bool,
 }
 
 impl KeySource {
@@ -25,7 +27,11 @@ impl KeySource {
             None => return KeySource::from_environment(),
         };
         let keyring = keys_file::read(&path)?;
-        Ok(Some(KeySource { keyring, file: Some(std::path::absolute(&path).unwrap_or(path)) }))
+        Ok(Some(KeySource {
+            keyring,
+            file: Some(std::path::absolute(&path).unwrap_or(path)),
+            is_from_secret: false,
+        }))
     }
 
     /// Like [`KeySource::find`], but generates a key for the first node of a cluster.
@@ -33,7 +39,7 @@ impl KeySource {
         match KeySource::find(options, dir)? {
             Some(keys) => Ok(keys),
             None if options.join.is_empty() => {
-                Ok(KeySource { keyring: random_keyring(false)?, file: None })
+                Ok(KeySource { keyring: random_keyring(false)?, file: None, is_from_secret: false })
             }
             None => Err(InitError::KeyRequired),
         }
@@ -44,6 +50,10 @@ impl KeySource {
         if secret.is_empty() {
             return Ok(None);
         }
-        Ok(Some(KeySource { keyring: Keyring::from_secret(&secret)?, file: None }))
+        Ok(Some(KeySource {
+            keyring: Keyring::from_secret(&secret)?,
+            file: None,
+            is_from_secret: true,
+        }))
     }
 }
