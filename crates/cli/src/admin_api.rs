@@ -12,7 +12,7 @@ use tidegate_admin::tables::Width;
 use tidegate_admin::{Client, ClientError, Target, TargetError, access_file};
 use tidegate_base::common::file::{open_typed, read_text};
 use tidegate_base::common::parse_duration;
-use tidegate_net::tls::{Roots, Trust};
+use tidegate_net::tls::{CaPurpose, Roots, Trust};
 
 use crate::console::{CliError, block_on, failed, print, print_note, terminal_width};
 use crate::local_nodes::{LocalNode, WORKING_FILE, default_file, probe, select_target};
@@ -276,7 +276,7 @@ pub(crate) fn load_ca(args: &AdminArgs) -> Result<Option<Trust>, CliError> {
     let file =
         args.admin_ca.clone().or_else(|| non_empty_env_var("TIDEGATE_ADMIN_CA").map(Into::into));
     let Some(file) = file else { return Ok(None) };
-    let roots = Roots::read(file).map_err(failed)?;
+    let roots = Roots::read_for(file, CaPurpose::Servers).map_err(failed)?;
     Ok(Some(Trust::Roots(roots.into())))
 }
 

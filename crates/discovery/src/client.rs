@@ -14,7 +14,7 @@ use tidegate_config::plan::DiscoveryApi;
 use tidegate_config::referenced_files::discovery_token::read_token;
 use tidegate_http::client::{self, Connector};
 use tidegate_net::Resolver;
-use tidegate_net::tls::{Certificate, OriginatePlan, Originator, Roots, Trust};
+use tidegate_net::tls::{CaPurpose, Certificate, OriginatePlan, Originator, Roots, Trust};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
@@ -38,7 +38,9 @@ impl Client {
         run_blocking(move || {
             let server = api.server.map_or_else(server_from_environment, Ok)?;
             let trust = match api.ca {
-                Some(ca) => Trust::Roots(Arc::new(Roots::read(ca).map_err(|e| e.to_string())?)),
+                Some(ca) => Trust::Roots(Arc::new(
+                    Roots::read_for(ca, CaPurpose::Servers).map_err(|e| e.to_string())?,
+                )),
                 None => Trust::System,
             };
             let certificate = api.certificate.map(Certificate::read).transpose();

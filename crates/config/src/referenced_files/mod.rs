@@ -32,7 +32,8 @@ use tidegate_http::local::error_page::ErrorPage;
 use tidegate_limits::NetworkList;
 use tidegate_limits::request_limits::OverridePlan;
 use tidegate_net::tls::{
-    Certificate, CertificateFiles, Expiring, FileRole, MaterialError, RevocationLists, Roots,
+    CaPurpose, Certificate, CertificateFiles, Expiring, FileRole, MaterialError, RevocationLists,
+    Roots,
 };
 use tidegate_proxy::RuleSpec;
 use tidegate_proxy::jwt_keys::{KeyFile, KeyFileFormat};
@@ -52,7 +53,7 @@ use saved_copies::Originals;
 #[derive(Default)]
 pub(crate) struct FileCache {
     certificates: HashMap<[Option<PathBuf>; 3], ReadResult<Certificate>>,
-    roots: HashMap<PathBuf, ReadResult<Roots>>,
+    roots: HashMap<(PathBuf, CaPurpose), ReadResult<Roots>>,
     crls: HashMap<(PathBuf, Option<Duration>), ReadResult<RevocationLists>>,
     users: HashMap<PathBuf, Result<Arc<UserFile>, Vec<Problem>>>,
     api_keys: HashMap<PathBuf, Result<Arc<ApiKeyFile>, RejectedKeys>>,
@@ -74,10 +75,10 @@ impl FileCache {
     }
 
     /// Reads the CA certificates in `file`, or returns the cached result.
-    pub(crate) fn roots(&mut self, file: PathBuf) -> ReadResult<Roots> {
+    pub(crate) fn roots(&mut self, file: PathBuf, purpose: CaPurpose) -> ReadResult<Roots> {
         self.fingerprints.record(&file);
-        let read = |file: &PathBuf| Roots::read(file.clone()).map(Arc::new);
-        self.roots.entry(file).or_insert_with_key(read).clone()
+        let read = |(file, _): &(PathBuf, _)| Roots::read_for(file.clone(), purpose).map(Arc::new);
+        self.roots.entry((file, purpose)).or_insert_with_key(read).clone()
     }
 
     pub(crate) fn crl(
@@ -235,7 +236,7 @@ fn reload(
             *current = cache.certificate(CertificateFiles { cert, key, ocsp })?;
         }
         Material::Roots(current) | Material::Pinned(current) => {
-            *current = cache.roots(originals.path(&current.file))?;
+            *current = cache.roots(originals.path(&current.file), current.purpose())?;
         }
         Material::Crl(current) => {
             *current = cache.crl(originals.path(&current.file), current.max_stale())?

@@ -3,6 +3,7 @@
 use std::fs;
 use std::sync::Arc;
 
+use base64ct::{Base64, Encoding as _};
 use rcgen::ExtendedKeyUsagePurpose;
 use tidegate_base::common::Endpoint;
 use tidegate_limits::Permission;
@@ -1004,5 +1005,28 @@ fn client_crl_max_stale_persists_when_the_crl_is_replaced() {
     ] {
         let errors = dir.errors(&tls(keys));
         assert!(errors[0].contains(expected), "{errors:?}");
+    }
+}
+
+#[test]
+fn trust_settings_apply_to_the_purpose_of_the_file() {
+    let dir = Dir::new();
+    let ca = rcgen::generate_simple_self_signed(["ca".to_owned()]).unwrap().cert;
+    let client_ca = format!("tls: {{ {TLS}, client_ca: trusted.pem }}");
+    let backend_ca = "backend_tls: { ca: trusted.pem, server_name: localhost }".to_owned();
+    // The last byte of the OID selects `serverAuth` or `clientAuth`.
+    for (usage, accepted, rejected, purpose) in
+        [(1, &backend_ca, &client_ca, "clientAuth"), (2, &client_ca, &backend_ca, "serverAuth")]
+    {
+        let trust_only = b"\x30\x0c\x30\x0a\x06\x08\x2b\x06\x01\x05\x05\x07\x03";
+        let content = Base64::encode_string(&[&ca.der()[..], &trust_only[..], &[usage]].concat());
+        let label = "TRUSTED CERTIFICATE-----";
+        let block = format!("-----BEGIN {label}\n{content}\n-----END {label}\n");
+        fs::write(dir.0.path().join("trusted.pem"), block).unwrap();
+        let plan = dir.load_rule(accepted).plan;
+        let refresh = plan.refresh_files();
+        assert!(refresh.errors.is_empty() && refresh.plan == plan, "{accepted}");
+        let errors = dir.errors(rejected).concat();
+        assert!(errors.contains("trust settings") && errors.contains(purpose), "{errors}");
     }
 }

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use tidegate_base::common::Service;
-use tidegate_net::tls::{Certificate, CertificateFiles, FileRole, Roots};
+use tidegate_net::tls::{CaPurpose, Certificate, CertificateFiles, FileRole, Roots};
 use tidegate_proxy::RuleSpec;
 
 use super::{Diagnostics, resolve};
@@ -119,7 +119,11 @@ fn certificate(
 /// `url_key` is the key in `section` that sets the URL.
 fn check_api(api: &DiscoveryApi, section: &str, url_key: &str, diagnostics: &mut Diagnostics<'_>) {
     // Another program may create the files later, which must not block startup.
-    let ca_error = api.ca.clone().and_then(|path| Roots::read(path).err()).map(|error| error.what);
+    let ca_error = api
+        .ca
+        .clone()
+        .and_then(|path| Roots::read_for(path, CaPurpose::Servers).err())
+        .map(|error| error.what);
     let token_error = api.token_file.as_deref().and_then(|path| read_token(path).err());
     for (key, error) in [("ca", ca_error), ("token_file", token_error)] {
         if let Some(message) = error {

@@ -35,7 +35,7 @@ pub use expiry::{Expiring, ExpiringKind};
 pub use handshake_error::HandshakeFault;
 pub use lapse::Lapse;
 pub use managed::{ChallengeResponses, ManagedCertificates, OnDemandCertificates, OnDemandSource};
-pub use material::{Certificate, CertificateFiles, FileRole, MaterialError};
+pub use material::{CaPurpose, Certificate, CertificateFiles, FileRole, MaterialError};
 pub use originate::Originator;
 pub use plan::{
     ClientsPlan, OriginatePlan, ServedPlan, TerminatePlan, TlsMode, TlsPlan, TlsVersion, Trust,

@@ -15,6 +15,7 @@ use rustls::{
 use tokio::net::TcpStream;
 
 use super::handshake_error::HandshakeFault;
+use super::material::CaPurpose;
 use super::plan::{OriginatePlan, Trust};
 use super::provider;
 use super::public_key::PublicKey;
@@ -207,11 +208,14 @@ fn build_verifier(trust: &Trust) -> Result<Arc<dyn ServerCertVerifier>, SetupErr
             }
             webpki_verifier(roots)?
         }
-        Trust::Roots(roots) => Arc::new(RootsVerifier {
-            inner: webpki_verifier(Arc::new(roots.to_root_store()))?,
-            roots: roots.certificates.clone(),
-        }),
-        Trust::Pinned(pinned) => Arc::new(PinnedVerifier(Some(pinned.certificates.clone()))),
+        Trust::Roots(roots) => {
+            let roots = roots.restricted_to(CaPurpose::Servers);
+            let inner = webpki_verifier(Arc::new(roots.to_root_store()))?;
+            Arc::new(RootsVerifier { inner, roots: roots.certificates })
+        }
+        Trust::Pinned(pinned) => {
+            Arc::new(PinnedVerifier(Some(pinned.restricted_to(CaPurpose::Servers).certificates)))
+        }
         Trust::Anybody => Arc::new(PinnedVerifier(None)),
     })
 }

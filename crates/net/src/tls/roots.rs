@@ -11,7 +11,7 @@ use super::cert_info::CertInfo;
 use super::crl::RevocationLists;
 use super::expiry::{Expiring, ExpiringKind};
 use super::lapse::Lapse;
-use super::material::{FileRole, MaterialError, read_items};
+use super::material::{CaPurpose, FileRole, MaterialError, read_cas};
 
 /// Trusted certificates, used either as CAs or as pins.
 #[derive(Clone, PartialEq)]
@@ -20,6 +20,9 @@ pub struct Roots {
     pub file: PathBuf,
     pub(super) certificates: Vec<CertificateDer<'static>>,
     infos: Vec<CertInfo>,
+    /// The OpenSSL trust settings of each entry of `certificates`.
+    trust_settings: Vec<Vec<u8>>,
+    purpose: CaPurpose,
 }
 
 impl Roots {
@@ -28,13 +31,42 @@ impl Roots {
     /// # Errors
     /// The file is unreadable, contains no trusted certificate, or contains one that is malformed.
     pub fn read(file: PathBuf) -> Result<Roots, MaterialError> {
-        let certificates = read_items(FileRole::Ca, &file, "certificate")?;
+        Roots::read_for(file, CaPurpose::Either)
+    }
+
+    /// Like [`Roots::read`], but loads only the certificates whose trust settings allow `purpose`.
+    ///
+    /// # Errors
+    /// As for [`Roots::read`].
+    pub fn read_for(file: PathBuf, purpose: CaPurpose) -> Result<Roots, MaterialError> {
+        let (certificates, trust_settings): (Vec<_>, Vec<_>) = read_cas(&file, purpose)?
+            .into_iter()
+            .map(|item| (CertificateDer::from(item.der), item.trust_settings))
+            .unzip();
         let infos =
             certificates.iter().map(CertInfo::of).collect::<Result<_, _>>().map_err(|error| {
                 let message = format!("a certificate in {} is malformed: {error}", file.display());
                 MaterialError::new(FileRole::Ca, message, "remove or reissue that certificate")
             })?;
-        Ok(Roots { file, certificates, infos })
+        Ok(Roots { file, certificates, infos, trust_settings, purpose })
+    }
+
+    /// The purpose for which the file was loaded.
+    pub fn purpose(&self) -> CaPurpose {
+        self.purpose
+    }
+
+    /// The certificates whose trust settings allow `purpose`.
+    pub(super) fn restricted_to(&self, purpose: CaPurpose) -> Roots {
+        let mut roots = Roots { purpose, ..self.clone() };
+        for (index, settings) in self.trust_settings.iter().enumerate().rev() {
+            if !purpose.is_allowed_by(settings) {
+                roots.certificates.remove(index);
+                roots.infos.remove(index);
+                roots.trust_settings.remove(index);
+            }
+        }
+        roots
     }
 
     /// Returns the validity period of each certificate.

@@ -8,7 +8,9 @@ use std::thread::available_parallelism;
 
 use tidegate_base::common::Endpoint;
 use tidegate_net::raise_descriptor_limit;
-use tidegate_net::tls::{Certificate, CertificateFiles, OriginatePlan, Roots, Terminator, Trust};
+use tidegate_net::tls::{
+    CaPurpose, Certificate, CertificateFiles, OriginatePlan, Roots, Terminator, Trust,
+};
 
 use crate::admin_api::Format;
 use crate::console::{CliError, block_on, failed, is_dumb_terminal, print, shutdown_signal};
@@ -120,7 +122,9 @@ impl TrustArgs {
 
     fn load(self) -> Result<BenchTls, CliError> {
         let trust = match self.ca {
-            Some(ca) => Trust::Roots(Arc::new(Roots::read(ca).map_err(failed)?)),
+            Some(ca) => {
+                Trust::Roots(Arc::new(Roots::read_for(ca, CaPurpose::Servers).map_err(failed)?))
+            }
             None if self.insecure => Trust::Anybody,
             None => Trust::System,
         };

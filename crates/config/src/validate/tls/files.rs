@@ -8,7 +8,7 @@ use std::time::Duration;
 use tidegate_base::common::time;
 use tidegate_cluster::transport::keyring::file::is_accessible_to_others;
 use tidegate_net::tls::{
-    Certificate, CertificateFiles, Expiring, ExpiringKind, FileRole, MaterialError,
+    CaPurpose, Certificate, CertificateFiles, Expiring, ExpiringKind, FileRole, MaterialError,
     RevocationLists, Roots,
 };
 
@@ -132,8 +132,13 @@ impl Diagnostics<'_> {
     }
 
     /// Reads the CA certificates that `field` references.
-    pub(super) fn ca_certificates(&mut self, field: &str, file: &Path) -> Option<Arc<Roots>> {
-        let roots = self.roots(field, file)?;
+    pub(super) fn ca_certificates(
+        &mut self,
+        field: &str,
+        file: &Path,
+        purpose: CaPurpose,
+    ) -> Option<Arc<Roots>> {
+        let roots = self.roots(field, file, purpose)?;
         if self.warned_files.insert(roots.file.clone()) {
             roots.dated().for_each(|item| self.warn_about_expiry(field, &item.subject(), &item));
         }
@@ -141,10 +146,15 @@ impl Diagnostics<'_> {
     }
 
     /// Reads the certificates that `field` references, without checking their dates.
-    pub(super) fn roots(&mut self, field: &str, file: &Path) -> Option<Arc<Roots>> {
+    pub(super) fn roots(
+        &mut self,
+        field: &str,
+        file: &Path,
+        purpose: CaPurpose,
+    ) -> Option<Arc<Roots>> {
         let result = {
             let file = self.resolve_path(file);
-            self.cache.roots(file)
+            self.cache.roots(file, purpose)
         };
         self.ok_or_report(result, |_| field.to_owned())
     }

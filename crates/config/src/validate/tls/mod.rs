@@ -12,8 +12,8 @@ use std::sync::Arc;
 
 use tidegate_base::common::time;
 use tidegate_net::tls::{
-    Certificate, ClientsPlan, ExpiringKind, ServedPlan, TerminatePlan, Terminator, TicketKeys,
-    TlsMode, TlsPlan, TlsRoute, TlsVersion,
+    CaPurpose, Certificate, ClientsPlan, ExpiringKind, ServedPlan, TerminatePlan, Terminator,
+    TicketKeys, TlsMode, TlsPlan, TlsRoute, TlsVersion,
 };
 
 use super::Diagnostics;
@@ -289,8 +289,11 @@ fn client_auth_plan(
             ("has no effect without `client_crl`", "add `client_crl:`, or remove it");
         diagnostics.error(&format!("{field_path}.client_crl_max_stale"), message, hint);
     }
-    let ca =
-        diagnostics.ca_certificates(&format!("{field_path}.client_ca"), tls.client_ca.as_deref()?);
+    let ca = diagnostics.ca_certificates(
+        &format!("{field_path}.client_ca"),
+        tls.client_ca.as_deref()?,
+        CaPurpose::Clients,
+    );
     let crl = tls.client_crl.as_deref();
     let crl = crl.and_then(|file| diagnostics.crl(&field, file, max_stale.0));
     let ca = ca?;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use tidegate_base::common::Endpoint;
-use tidegate_net::tls::{OriginatePlan, Originator, SetupError, Trust};
+use tidegate_net::tls::{CaPurpose, OriginatePlan, Originator, SetupError, Trust};
 
 use crate::file;
 use crate::validate::Diagnostics;
@@ -71,10 +71,14 @@ fn trust(
         return None;
     }
     if let Some(file) = &tls.ca {
-        return diagnostics.ca_certificates(&format!("{field_path}.ca"), file).map(Trust::Roots);
+        return diagnostics
+            .ca_certificates(&format!("{field_path}.ca"), file, CaPurpose::Servers)
+            .map(Trust::Roots);
     }
     if let Some(file) = &tls.pinned_cert {
-        return diagnostics.roots(&format!("{field_path}.pinned_cert"), file).map(Trust::Pinned);
+        return diagnostics
+            .roots(&format!("{field_path}.pinned_cert"), file, CaPurpose::Servers)
+            .map(Trust::Pinned);
     }
     if tls.insecure_skip_verify {
         let message = "the backend's certificate is not verified, so an attacker on the network \

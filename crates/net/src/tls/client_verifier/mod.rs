@@ -13,6 +13,7 @@ use rustls::{
 };
 
 use super::cert_info::CertInfo;
+use super::material::CaPurpose;
 use super::plan::ClientsPlan;
 use super::provider;
 use super::setup_error::SetupError;
@@ -60,6 +61,8 @@ impl From<Rejection> for CertificateError {
 
 impl ClientVerifier {
     pub(super) fn new(plan: &ClientsPlan) -> Result<ClientVerifier, SetupError> {
+        let ca = Arc::new(plan.ca.restricted_to(CaPurpose::Clients));
+        let plan = &ClientsPlan { ca, ..plan.clone() };
         let mut lapses_ms: Vec<_> = plan.lapses().iter().map(|lapse| lapse.at_ms).collect();
         lapses_ms.sort_unstable();
         Ok(ClientVerifier {

@@ -7,7 +7,6 @@ use x509_cert::Certificate;
 use x509_cert::der::{AnyRef, Decode as _};
 
 use super::FileRole;
-use super::trust_settings::allows_tls;
 
 /// A parse error with a hint on how to fix it.
 #[derive(Debug, PartialEq, Eq)]
@@ -16,15 +15,22 @@ pub(super) struct ParseError {
     pub(super) hint: &'static str,
 }
 
-/// Returns the DER encoding of every item in the file that is relevant to `role`.
-pub(super) fn parse(bytes: &[u8], role: FileRole) -> Result<Vec<Vec<u8>>, ParseError> {
+/// A certificate, key or CRL.
+pub(in crate::tls) struct Item {
+    pub(in crate::tls) der: Vec<u8>,
+    /// The DER trust settings of a `TRUSTED CERTIFICATE` block. Empty for other items.
+    pub(in crate::tls) trust_settings: Vec<u8>,
+}
+
+/// Returns every item in the file that is relevant to `role`.
+pub(super) fn parse(bytes: &[u8], role: FileRole) -> Result<Vec<Item>, ParseError> {
     if is_der_item(bytes, role) {
-        return Ok(vec![bytes.to_vec()]);
+        return Ok(vec![Item { der: bytes.to_vec(), trust_settings: Vec::new() }]);
     }
     let mut items = Vec::new();
     for block in pem::parse(&decode_lossy(bytes))? {
         if is_relevant(block.tag(), role)? {
-            items.extend(block_content(&block, role).map(<[u8]>::to_vec));
+            items.push(block_item(&block));
         }
     }
     Ok(items)
@@ -63,15 +69,16 @@ fn is_relevant(label: &str, role: FileRole) -> Result<bool, ParseError> {
     }
 }
 
-/// The DER item in `block`, or `None` for a CA that must not be trusted. In a `TRUSTED CERTIFICATE`
-/// block, OpenSSL appends trust settings to the certificate.
-fn block_content(block: &Pem, role: FileRole) -> Option<&[u8]> {
-    let der = block.contents();
-    if block.tag() != "TRUSTED CERTIFICATE" {
-        return Some(der);
-    }
-    let settings = AnyRef::from_der_partial(der).map_or(&[][..], |(_, settings)| settings);
-    (role != FileRole::Ca || allows_tls(settings)).then(|| &der[..der.len() - settings.len()])
+/// The item in `block`. In a `TRUSTED CERTIFICATE` block, OpenSSL appends trust settings to the
+/// certificate.
+fn block_item(block: &Pem) -> Item {
+    let content = block.contents();
+    let settings = match AnyRef::from_der_partial(content) {
+        Ok((_, settings)) if block.tag() == "TRUSTED CERTIFICATE" => settings,
+        _ => &[][..],
+    };
+    let der = content[..content.len() - settings.len()].to_vec();
+    Item { der, trust_settings: settings.to_vec() }
 }
 
 impl From<PemError> for ParseError {
@@ -93,6 +100,10 @@ mod tests {
     const FIRST_PEM: &str = "-----BEGIN CERTIFICATE-----\nMAMC\nAQE=\n-----END CERTIFICATE-----";
     const SECOND_PEM: &str =
         "-----BEGIN CERTIFICATE-----\r\nMAMCAQI=\r\n-----END CERTIFICATE-----\r\n";
+
+    fn parse(bytes: &[u8], role: FileRole) -> Result<Vec<Vec<u8>>, ParseError> {
+        Ok(super::parse(bytes, role)?.into_iter().map(|item| item.der).collect())
+    }
 
     fn parse_certificates(text: &[u8]) -> Vec<Vec<u8>> {
         parse(text, FileRole::Ca).unwrap_or_else(|error| panic!("{error:?}"))
@@ -123,12 +134,13 @@ mod tests {
     }
 
     #[test]
-    fn ca_that_its_trust_settings_reject_is_skipped() {
+    fn trust_settings_are_separated_from_the_certificate() {
         let plain = FIRST_PEM.replace(" CERTIFICATE", " TRUSTED CERTIFICATE");
         assert_eq!(parse_certificates(plain.as_bytes()), [fake_der(1)]);
         // The certificate is followed by settings that reject it for TLS servers.
         let rejected = plain.replace("AQE=", "AQEwDKAKBggrBgEFBQcDAQ==");
-        assert_eq!(parse_certificates(format!("{SECOND_PEM}{rejected}").as_bytes()), [fake_der(2)]);
+        let items = super::parse(rejected.as_bytes(), FileRole::Ca).unwrap();
+        assert_eq!((&items[0].der, items[0].trust_settings.len()), (&fake_der(1), 14));
         assert_eq!(parse(rejected.as_bytes(), FileRole::Cert), Ok(vec![fake_der(1)]));
     }
 

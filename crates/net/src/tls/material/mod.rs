@@ -20,6 +20,9 @@ mod chain;
 mod items;
 mod trust_settings;
 
+use items::Item;
+pub use trust_settings::CaPurpose;
+
 /// Maximum file size in bytes, far above any realistic certificate bundle.
 const MAX_FILE_SIZE: u64 = 4 << 20;
 
@@ -298,11 +301,32 @@ pub(super) fn read_items<T: From<Vec<u8>>>(
     if items.is_empty() {
         return Err(no_item_error(role, path, kind));
     }
-    Ok(items.into_iter().map(T::from).collect())
+    Ok(items.into_iter().map(|item| T::from(item.der)).collect())
+}
+
+/// Reads the certificates of a CA file whose trust settings allow `purpose`. The result is never empty.
+pub(super) fn read_cas(path: &Path, purpose: CaPurpose) -> Result<Vec<Item>, MaterialError> {
+    let role = FileRole::Ca;
+    let mut items = parse_items(role, path, &read_file(role, path)?)?;
+    if items.is_empty() {
+        return Err(no_item_error(role, path, "certificate"));
+    }
+    items.retain(|item| purpose.is_allowed_by(&item.trust_settings));
+    if items.is_empty() {
+        let message = format!(
+            "the OpenSSL trust settings in {} reject all of its certificates for {}",
+            path.display(),
+            purpose.name()
+        );
+        let hint = "use a CA that is trusted for this purpose, or remove the settings with \
+                    `openssl x509 -in FILE -out NEW.pem`";
+        return Err(MaterialError::new(role, message, hint));
+    }
+    Ok(items)
 }
 
 /// Extracts the DER items for `role`.
-fn parse_items(role: FileRole, path: &Path, bytes: &[u8]) -> Result<Vec<Vec<u8>>, MaterialError> {
+fn parse_items(role: FileRole, path: &Path, bytes: &[u8]) -> Result<Vec<Item>, MaterialError> {
     items::parse(bytes, role).map_err(|error| {
         MaterialError::new(role, format!("{} {}", path.display(), error.message), error.hint)
     })
@@ -314,10 +338,6 @@ fn no_item_error(role: FileRole, path: &Path, kind: &str) -> MaterialError {
         FileRole::Cert | FileRole::Key => {
             "check whether `cert` and `key` are swapped, or convert the file to PEM (for PKCS#12, \
              with `openssl pkcs12 -in FILE -nodes -out NEW.pem`)"
-        }
-        FileRole::Ca => {
-            "specify the path of a PEM file (text with BEGIN and END lines) with a certificate that \
-             no OpenSSL trust setting rejects for TLS"
         }
         _ => "specify the path of a PEM file (text with BEGIN and END lines)",
     };
@@ -378,7 +398,7 @@ fn read_keys(path: &Path) -> Result<Vec<PrivateKeyDer<'static>>, MaterialError> 
         return Err(MaterialError::new(FileRole::Key, message, hint));
     }
     let items = parse_items(FileRole::Key, path, &bytes)?;
-    let keys: Vec<_> = items.into_iter().filter_map(|der| der.try_into().ok()).collect();
+    let keys: Vec<_> = items.into_iter().filter_map(|item| item.der.try_into().ok()).collect();
     if keys.is_empty() {
         return Err(no_item_error(FileRole::Key, path, "key"));
     }

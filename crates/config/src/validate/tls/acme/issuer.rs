@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use tidegate_acme::{ChallengeKind, DnsPlan, EabPlan, IssuerPlan, Secret};
-use tidegate_net::tls::{TlsMode, TlsPlan};
+use tidegate_net::tls::{CaPurpose, TlsMode, TlsPlan};
 use tidegate_proxy::RuleSpec;
 
 use crate::file::{self, ChallengeType};
@@ -81,7 +81,9 @@ pub(super) fn plan(
     diagnostics: &mut Diagnostics<'_>,
 ) -> Option<IssuerPlan> {
     let ca = match &acme.ca {
-        Some(file) => Some(diagnostics.ca_certificates(&format!("{field}.ca"), file)?),
+        Some(file) => {
+            Some(diagnostics.ca_certificates(&format!("{field}.ca"), file, CaPurpose::Servers)?)
+        }
         None if diagnostics.system_roots() == 0 => {
             let message = "this host has no trusted CAs, so the directory cannot be verified";
             diagnostics.warn(field, message, "set `ca:`, or install ca-certificates");
