@@ -149,10 +149,11 @@ pub(super) fn check_certificates(facts: &Facts) -> CheckResult {
         });
         let errors = node.status.certificates_fault.iter().map(|error| Finding {
             measured: first_fault(error, "the command below lists them"),
-            needed: "a valid certificate and key".to_owned(),
-            why: "the node keeps using the previous files, but cannot restart with the current \
-                 ones"
-                .to_owned(),
+            needed: "readable and valid files".to_owned(),
+            why:
+                "the node cannot restart with such a file. It keeps the previous content, but the \
+                  credentials of an unusable password, keys or token file expire"
+                    .to_owned(),
             command: "tidegate status".to_owned(),
             ..Finding::default()
         });

@@ -1,7 +1,7 @@
 //! Reloads password files, keys files and JWT key files. The credentials of an unusable file expire,
 //! because the file may have been deleted or replaced to revoke them.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,15 +24,22 @@ pub(super) const GRACE: Duration = Duration::from_secs(60);
 impl Plan {
     /// Whether the credentials of a file have expired or are about to expire.
     pub fn has_expiring_credentials(&self) -> bool {
-        let mut found = false;
+        !self.expiring_credentials().is_empty()
+    }
+
+    /// The unusable files whose credentials have expired or are about to expire.
+    pub fn expiring_credentials(&self) -> Vec<(PathBuf, FileExpiry)> {
+        let mut found = Vec::new();
         read_material(self, |material| {
-            let expiry = match material {
-                Material::Users(file) => file.expiry,
-                Material::ApiKeys(file) => file.expiry,
-                Material::JwtKeys(file) => file.expiry,
+            let (path, expiry) = match material {
+                Material::Users(file) => (&file.path, file.expiry),
+                Material::ApiKeys(file) => (&file.path, file.expiry),
+                Material::JwtKeys(file) => (&file.path, file.expiry),
                 _ => return,
             };
-            found |= expiry != FileExpiry::NEVER;
+            if expiry != FileExpiry::NEVER {
+                found.push((path.clone(), expiry));
+            }
         });
         found
     }
@@ -105,7 +112,9 @@ pub(super) fn reload_jwt_keys(
 /// postpone the expiry.
 fn expire(current: &mut FileExpiry, expiry: FileExpiry, mut problem: Problem) -> MaterialError {
     *current = current.earlier(expiry);
-    if *current != FileExpiry::NEVER {
+    if current.has_passed() {
+        problem.hint += "; requests that need this file get 503 until it is usable";
+    } else if *current != FileExpiry::NEVER {
         let seconds = GRACE.as_secs();
         problem.hint += &format!("; requests that need this file get 503 within {seconds} s");
     }
@@ -168,7 +177,10 @@ mod tests {
             fs::write(&file, "<html>").unwrap();
             let invalid = deleted.plan.refresh_files().plan;
             assert!(invalid == deleted.plan && invalid.has_expiring_credentials(), "{auth}");
-            assert!(expiry_of(&valid.reload_material().0).has_passed(), "{auth}");
+            let (expired, _) = valid.reload_material();
+            assert!(expiry_of(&expired).has_passed(), "{auth}");
+            let error = expired.refresh_files().errors[0].error.to_string();
+            assert!(error.ends_with("get 503 until it is usable"), "{error}");
 
             fs::write(&file, content).unwrap();
             assert!(invalid.refresh_files().plan == valid, "{auth}");

@@ -1,10 +1,12 @@
-//! Reports the referenced files that are in effect and reject every client.
+//! Reports the referenced files that reject every client, because of their content or their expiry.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tidegate_admin::api_types::ProblemKind;
+use tidegate_base::common::file::FileExpiry;
 use tidegate_base::common::text::phrases::first_problem;
 use tidegate_base::common::time;
 use tidegate_config::Plan;
@@ -25,6 +27,8 @@ struct State {
     permanent: BTreeSet<String>,
     /// The lockouts that start at a certain time.
     lapses: Vec<Lapse>,
+    /// The unusable credential files, which lock clients out once they expire.
+    unusable: Vec<(PathBuf, FileExpiry)>,
     reported: BTreeSet<String>,
 }
 
@@ -34,6 +38,13 @@ impl State {
         let mut found = self.permanent.clone();
         for lapse in self.lapses.iter().filter(|lapse| lapse.at_ms <= now_ms) {
             found.insert(format!("{}; {}", lapse.problem(), lapse.hint()));
+        }
+        for (path, _) in self.unusable.iter().filter(|(_, expiry)| expiry.has_passed()) {
+            found.insert(format!(
+                "{} is missing, unreadable or invalid, so requests that need it get 503; restore \
+                 the file",
+                path.display()
+            ));
         }
         for cause in found.difference(&self.reported) {
             tracing::warn!(target: LOG_TARGET, cause, "a referenced file locks clients out");
@@ -47,8 +58,9 @@ impl Reloadable for Arc<Lockouts> {
     fn reload<'a>(&'a self, plan: &'a Plan, step: Reload) -> Hook<'a> {
         if step == Reload::Release {
             let (permanent, lapses) = (plan.lockouts(), plan.lapses());
+            let unusable = plan.expiring_credentials();
             let mut state = self.0.lock();
-            (state.permanent, state.lapses) = (permanent, lapses);
+            (state.permanent, state.lapses, state.unusable) = (permanent, lapses, unusable);
             state.update(time::unix_ms());
         }
         done()
@@ -88,6 +100,22 @@ mod tests {
             assert!(lockouts.problems()[0].2.as_ref().unwrap().starts_with(path), "{auth}");
             lockouts.reload(&fixtures::config("").plan(), Reload::Release).await;
             assert_eq!(lockouts.problems()[0].2, None);
+        }
+    }
+
+    #[tokio::test]
+    async fn deleted_password_file_is_a_problem_once_it_has_expired() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "alice:{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=\n").unwrap();
+        let auth = format!("protocol: http, auth: {{ basic: {} }}", file.path().display());
+        let valid = fixtures::config(&auth).plan();
+        drop(file);
+        let (in_grace, expired) = (valid.refresh_files().plan, valid.reload_material().0);
+        let lockouts = Arc::new(Lockouts::default());
+        for (plan, expected) in [(&in_grace, false), (&expired, true), (&*valid, false)] {
+            lockouts.reload(plan, Reload::Release).await;
+            let problem = lockouts.problems().swap_remove(0).2;
+            assert_eq!(problem.map(|text| text.contains("get 503")), expected.then_some(true));
         }
     }
 }
