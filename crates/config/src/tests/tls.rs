@@ -1030,3 +1030,28 @@ fn trust_settings_apply_to_the_purpose_of_the_file() {
         assert!(errors.contains("trust settings") && errors.contains(purpose), "{errors}");
     }
 }
+
+#[test]
+fn overdue_crl_of_a_removed_or_expired_ca_is_only_a_warning() {
+    let (dir, retired) = (Dir::new(), tempfile::tempdir().unwrap());
+    CertificateSpec { from_day: -30, until_day: -1, ..CertificateSpec::default() }
+        .write(&retired.path().join("ca"));
+    certs::write_crl_for(&retired.path().join("ca.crl"), "test", 2021);
+    for extension in ["crt", "crl"] {
+        let read = |dir: &tempfile::TempDir| {
+            fs::read(dir.path().join("ca").with_extension(extension)).unwrap()
+        };
+        let both = dir.0.path().join("both").with_extension(extension);
+        fs::write(both, [read(&dir.0), read(&retired)].concat()).unwrap();
+    }
+    for ca in ["ca.crt", "both.crt"] {
+        let tls = format!("tls: {{ {TLS}, client_ca: {ca}, client_crl: both.crl }}");
+        let warnings = dir.warnings(&tls).concat();
+        assert!(warnings.contains("not a valid CA"), "{warnings}");
+        let mut lapses = dir.load_rule(&tls).plan.lapses();
+        lapses.retain(|lapse| lapse.item.file.ends_with("both.crl"));
+        let now_ms = tidegate_base::common::time::unix_ms();
+        assert!(lapses.iter().any(|lapse| lapse.at_ms <= now_ms), "handshakes still enforce it");
+        assert!(!lapses.iter().any(|lapse| lapse.is_lockout(now_ms)), "{ca}");
+    }
+}

@@ -12,7 +12,7 @@ use x509_cert::der::{Decode as _, Encode as _, Error};
 use x509_cert::ext::pkix::AuthorityKeyIdentifier;
 use x509_cert::time::Time;
 
-use super::cert_info::{display_name, subject};
+use super::cert_info::{CertInfo, display_name, subject};
 use super::expiry::{Expiring, ExpiringKind};
 use super::lapse::Lapse;
 use super::material::{FileRole, MaterialError, read_items};
@@ -187,13 +187,22 @@ impl RevocationLists {
     /// When each CRL in effect becomes overdue by more than [`RevocationLists::max_stale`].
     pub(super) fn lapses(&self, cas: &[CertificateDer<'_>]) -> Vec<Lapse> {
         let cas: Vec<_> = cas.iter().filter_map(Ca::parse).collect();
-        self.in_effect(&cas).into_iter().filter_map(|(_, info, _)| self.lapse(info)).collect()
+        let mut lapses = Vec::new();
+        for (crl, info, _) in self.in_effect(&cas) {
+            let Some(lapse) = self.lapse(info) else { continue };
+            // A renewed CA has several certificates with the same key.
+            let issuers = cas.iter().filter(|ca| ca.has_signed(crl, info));
+            let until_ms = issuers.map(|ca| ca.not_after_ms).max().unwrap_or(0);
+            lapses.push(Lapse { issuer_until_ms: Some(until_ms), ..lapse });
+        }
+        lapses
     }
 
     fn lapse(&self, info: &CrlInfo) -> Option<Lapse> {
         let item = self.validity_period(info)?;
         let max_stale_ms = u64::try_from(self.max_stale?.as_millis()).ok()?;
-        Some(Lapse { at_ms: item.until_ms.saturating_add(max_stale_ms), item })
+        let at_ms = item.until_ms.saturating_add(max_stale_ms);
+        Some(Lapse { item, at_ms, issuer_until_ms: None })
     }
 
     fn validity_period(&self, info: &CrlInfo) -> Option<Expiring> {
@@ -247,6 +256,7 @@ struct Ca {
     /// The DER-encoded subject.
     name: Vec<u8>,
     key: PublicKey,
+    not_after_ms: u64,
 }
 
 impl Ca {
@@ -254,6 +264,7 @@ impl Ca {
         Some(Ca {
             name: subject(certificate)?,
             key: PublicKey::from_certificate(certificate).ok()?,
+            not_after_ms: CertInfo::of(certificate).ok()?.not_after_ms,
         })
     }
 

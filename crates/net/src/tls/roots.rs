@@ -104,6 +104,7 @@ impl Roots {
         let lapse = |info: &CertInfo| Lapse {
             item: info.validity_period(ExpiringKind::Authority, &self.file),
             at_ms: info.not_after_ms,
+            issuer_until_ms: None,
         };
         infos.into_iter().map(lapse).collect()
     }

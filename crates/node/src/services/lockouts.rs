@@ -36,7 +36,7 @@ impl State {
     /// Returns the lockouts at `now_ms`, and logs the new ones.
     fn update(&mut self, now_ms: u64) -> &BTreeSet<String> {
         let mut found = self.permanent.clone();
-        for lapse in self.lapses.iter().filter(|lapse| lapse.at_ms <= now_ms) {
+        for lapse in self.lapses.iter().filter(|lapse| lapse.is_lockout(now_ms)) {
             found.insert(format!("{}; {}", lapse.problem(), lapse.hint()));
         }
         for (path, _) in self.unusable.iter().filter(|(_, expiry)| expiry.has_passed()) {

@@ -318,7 +318,14 @@ fn check_lapses(plan: &ClientsPlan, field_path: &str, diagnostics: &mut Diagnost
     for lapse in past {
         let is_crl = lapse.item.kind == ExpiringKind::RevocationList;
         let field = format!("{field_path}.{}", if is_crl { "client_crl" } else { "client_ca" });
-        if !is_crl && has_valid_ca {
+        if !lapse.is_lockout(now_ms) {
+            let message = format!(
+                "the CRL of {} is overdue, and its issuer is not a valid CA in `client_ca`; if the \
+                 issuer is an intermediate CA, its clients are rejected",
+                quote(&lapse.item.name)
+            );
+            diagnostics.warn(&field, message, "renew that CRL, or remove it if its CA is retired");
+        } else if !is_crl && has_valid_ca {
             // Bundles keep retired CAs. Their expiry must not block unrelated changes.
             diagnostics.warn(&field, lapse.problem(), lapse.hint());
         } else {
