@@ -84,7 +84,9 @@ fn rollback_restores_deleted_rows_only_with_restore_files() {
     node.run(&export).expect(false, &["is not empty"]);
     node.run("apply saved").expect(true, &["nothing has changed"]);
 
-    node.run("config rollback 1").expect(true, &["keeps the current keys.csv"]);
+    let restore = "`tidegate config rollback 1 --restore-files`";
+    node.run("config rollback 1").expect(false, &["would change nothing", "keys.csv", restore]);
+    node.run("config rollback --restore-files").expect(false, &["needs a revision", restore]);
     assert_statuses(&site, [401, 200]);
     node.run("config rollback 1 --restore-files").expect(true, &warnings);
     assert_statuses(&site, [200, 401]);

@@ -40,7 +40,7 @@ pub(crate) struct RollbackArgs {
     #[arg(long)]
     keep_files: bool,
     /// Restore the earlier passwords, keys, client CAs and revocation lists too, which a rollback
-    /// otherwise keeps
+    /// otherwise keeps. After another rollback, it requires a revision number
     #[arg(long, conflicts_with = "keep_files")]
     restore_files: bool,
     #[command(flatten)]

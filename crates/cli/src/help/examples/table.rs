@@ -83,7 +83,7 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
     ("tidegate config rollback", &[
         ("Undo the last apply", "tidegate config rollback"),
         ("Preview a return to revision 3", "tidegate config rollback 3 --dry-run"),
-        ("Repair a password file", "tidegate config rollback --restore-files"),
+        ("Also restore the passwords of revision 3", "tidegate config rollback 3 --restore-files"),
     ]),
     ("tidegate config export", &[
         ("Recover the rules and their files from a node", "tidegate config export recovered"),

@@ -68,6 +68,9 @@ impl Replicator {
             ConfigChange::Apply(bundle) => (normalize(bundle).await?, None, None),
             ConfigChange::Rollback(number) => {
                 let target = rollback_target(history.as_ref(), number)?;
+                if let (None, true, Some(history)) = (number, options.restore_files, &history) {
+                    reject_undoing_rollback(history.head(), target)?;
+                }
                 let payload = self.find_payload(target).await.map_err(CommandError::NotFound)?;
                 let (payload, notice) = match history.as_ref().zip(kept_files(options)) {
                     Some((history, kept)) => {
@@ -343,6 +346,18 @@ fn kept_files(options: ChangeOptions) -> Option<KeptFiles> {
         return None;
     }
     Some(if options.keep_files { KeptFiles::All } else { KeptFiles::Credentials })
+}
+
+/// Fails if `head` is a rollback. `--restore-files` is then usually meant to complete that rollback,
+/// but its default target, the `parent`, is the revision that was rolled back.
+fn reject_undoing_rollback(head: &Revision, parent: &Revision) -> Result<(), CommandError> {
+    let Some(restored) = head.restores else { return Ok(()) };
+    Err(CommandError::Conflict(format!(
+        "`--restore-files` needs a revision number, because the current revision is a rollback; \
+         `tidegate config rollback {restored} --restore-files` restores all files of revision \
+         {restored}, and `tidegate config rollback {} --restore-files` undoes the rollback",
+        parent.number
+    )))
 }
 
 /// The revision with `number`, or else the parent of the current revision.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidegate_admin::humanize;
-use tidegate_cluster::replication::{History, Revision};
+use tidegate_cluster::replication::{Digest, History, Revision};
 use tidegate_config::bundle::{Bundle, KeptFiles, Rollback};
 use tokio::time::timeout;
 
@@ -22,6 +22,7 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(3);
 impl Replicator {
     /// Returns the bundle in `payload`, which belongs to `target`, with the newest version of the `kept`
     /// files. The second value is a notice that names the files that it has not restored.
+    /// Fails if these files are the only difference from the current revision.
     pub(super) async fn keep_files(
         &self,
         payload: Bytes,
@@ -51,6 +52,14 @@ impl Replicator {
         }
         let (bundle, paths) = rollback.finish();
         let payload = run_blocking(move || bundle.encode().map_err(|e| e.to_string())).await?;
+        if !paths.is_empty() && Digest::of(&payload) == history.head().digest {
+            return Err(format!(
+                "this rollback would change nothing, because revision {} differs only in {}, which \
+                 the rollback keeps; {restore} restores all files",
+                target.number,
+                humanize::list(&paths)
+            ));
+        }
         let notice = (!paths.is_empty()).then(|| {
             let paths = humanize::list(&paths);
             format!("this rollback keeps the current {paths}; {restore} restores all files")
