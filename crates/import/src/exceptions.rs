@@ -38,15 +38,17 @@ fn state_exception(document: &mut Value, field: &str) -> Option<()> {
         aliases::allow_ambiguous(level);
         return Some(());
     }
-    if !level[key].is_null() {
-        return None;
-    }
-    level[key] = match key {
+    match key {
         // A route's `auth` replaces the inherited one, whereas access lists add up.
-        "auth" => inherited_auth,
-        "access" => json!({ "allow": ["0.0.0.0/0", "::/0"] }),
+        "auth" if level[key].is_null() => level[key] = inherited_auth,
+        "access" if level[key]["allow"].is_null() => {
+            // The route's deny list still applies, and a network must not be in both lists.
+            let denied = level[key]["deny"].as_array().cloned().unwrap_or_default();
+            let everyone = ["0.0.0.0/0", "::/0"].map(Value::from).into_iter();
+            level[key]["allow"] = everyone.filter(|network| !denied.contains(network)).collect();
+        }
         _ => return None,
-    };
+    }
     Some(())
 }
 
@@ -63,6 +65,19 @@ fn state_plaintext(document: &mut Value, field: &str) -> Option<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn exception_keeps_the_deny_list() {
+        let route = json!({ "access": { "deny": ["192.0.2.1/32"] } });
+        let mut document = json!({ "rules": [{ "routes": [route] }] });
+        let field = "rules[0].routes[0].access";
+        assert!(state_exception(&mut document, field).is_some());
+        assert!(state_exception(&mut document, field).is_none());
+        assert_eq!(
+            document["rules"][0]["routes"][0]["access"],
+            json!({ "deny": ["192.0.2.1/32"], "allow": ["0.0.0.0/0", "::/0"] })
+        );
+    }
 
     #[test]
     fn exception_keeps_the_inherited_password() {

@@ -51,7 +51,7 @@ fn node_keeps_running_if_the_new_binary_fails() {
     node.replace_config(&format!("workers: many\n{config}"));
     assert_fails(&node, "upgrade", "workers: ");
     let routes = "routes: [{ match: { path_prefix: /admin }, respond: 403 }, \
-                  { match: { path_regex: 'php$' }, respond: 200 }], backends:";
+                  { match: { path_regex: 'php$' }, backends: ['127.0.0.1:9'] }], backends:";
     node.replace_config(&config.replace("backends:", routes));
     assert_fails(&node, "upgrade", "bypasses the `respond`");
     let in_use = backend.address();

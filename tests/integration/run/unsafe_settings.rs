@@ -2,7 +2,7 @@
 
 use super::*;
 
-const STATED: &str = "respond: 200, access: { allow: [0.0.0.0/0] }";
+const STATED: &str = "access: { allow: [0.0.0.0/0] }";
 
 fn config(web: u16, admin: u16, settings: &str) -> String {
     format!(
@@ -12,7 +12,8 @@ rules:
     protocol: http
     routes:
       - {{ match: {{ path_prefix: /admin }}, respond: 200, access: {{ allow: [192.0.2.1] }} }}
-      - {{ match: {{ path_regex: 'php$' }}, {settings} }}
+      - {{ match: {{ path_regex: 'php$' }}, backends: ['127.0.0.2:{web}'], {settings} }}
+  - {{ name: app, listen: '127.0.0.2:{web}', protocol: http, routes: [{{ respond: 200 }}] }}
 "
     )
 }
@@ -47,7 +48,7 @@ fn last_good_copy_runs_with_the_overlap_closed() {
     let dir = tempfile::tempdir().unwrap();
     let [file, saved] = ["lb.yaml", "last-good/last-good.json"].map(|name| dir.path().join(name));
     let (web, admin) = (free_port(), free_port());
-    let text = config(web, admin, "respond: 200");
+    let text = config(web, admin, "");
     fs::write(&file, &text).unwrap();
     let copy = serde_json::json!({
         "version": 1, "saved_at": "2027-01-01T00:00:00.000Z", "dir": dir.path(),
@@ -64,7 +65,7 @@ fn file_starts_with_the_overlap_closed_only_if_it_comes_from_a_backup() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("lb.yaml");
     let (web, admin) = (free_port(), free_port());
-    let text = config(web, admin, "respond: 200");
+    let text = config(web, admin, "");
     fs::write(&file, &text).unwrap();
     let exit_status = Node::start(&file, 256).wait_for_exit(TIMEOUT);
     assert_eq!(exit_status.and_then(|status| status.code()), Some(1));

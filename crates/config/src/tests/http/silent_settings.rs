@@ -53,6 +53,33 @@ fn route_below_a_protected_path_must_state_its_protection() {
 }
 
 #[test]
+fn only_claims_for_the_protected_requests_replace_required_claims() {
+    let admin = route("/admin", &format!("{AUTH}, require_claims: {{ plan: Pro }}"));
+    let (same, other) = ("require_claims: { plan: Pro }", "require_claims: { plan: [Pro, Free] }");
+    for (matches, claims, is_valid) in [
+        ("path_prefix: /admin/upload", "", false),
+        ("path_prefix: /admin/upload", other, true),
+        ("path_prefix: /admin, headers: { x-canary: '1' }", other, true),
+        ("path_regex: '^/admin/[0-9]+$'", other, true),
+        ("host: a.test", "", false),
+        ("host: a.test", other, false),
+        ("host: a.test, path_prefix: /admin", other, true),
+        ("path_regex: 'php$'", other, false),
+        ("path_regex: 'php$'", same, true),
+    ] {
+        let winner = format!("{{ match: {{ {matches} }}, backends: ['b:1'], {AUTH}, {claims} }}");
+        match load_with_keys_file(&format!("routes: [{admin}, {winner}]")) {
+            Ok(_) => assert!(is_valid, "{winner}"),
+            Err(errors) => {
+                let text = errors.to_string();
+                assert!(!is_valid && text.contains("bypasses the `require_claims`"), "{text}");
+                assert!(!text.contains("enabled: false"), "{text}");
+            }
+        }
+    }
+}
+
+#[test]
 fn limits_and_claims_must_fit_the_keys_file() {
     let limit = |keys: &str| format!("{{ limit: 5, window: 1m, {keys} }}");
     let [lower, upper] =

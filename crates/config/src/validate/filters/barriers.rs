@@ -1,52 +1,72 @@
 //! The protections that a route must not drop without saying so, and the keys that say so.
 
+use tidegate_limits::Access;
 use tidegate_proxy::plan::http_plan::{PathMatch, RouteAction, RoutePlan};
 
 /// A protection that decides who may send a request.
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Barrier {
     /// The name from `Protections::all_missing_from`.
     pub(super) name: &'static str,
-    /// A route that has one of these keys has made its own decision. Errors refer to the first key,
-    /// so that the importer can write that key.
+    /// The key that errors refer to, so that the importer can write it.
+    pub(super) key: &'static str,
+    /// A route that has one of these keys has made its own decision.
     pub(super) stated_by: &'static [&'static str],
-    /// Like `stated_by`, for a site. A site that only blocks some clients admits all others, which
-    /// may be unintended.
-    pub(super) stated_in_site_by: &'static [&'static str],
+    /// The part of a hint that explains how to state an exception.
     pub(super) opt_out: &'static str,
 }
 
 const AUTH: Barrier = Barrier {
     name: "`auth`",
+    key: "auth",
     stated_by: &["auth"],
-    stated_in_site_by: &["auth"],
-    opt_out: "auth: { enabled: false }",
+    opt_out: "if these requests are public, write `auth: { enabled: false }`",
 };
-const ACCESS: Barrier = Barrier {
+/// Applies if the winning route accepts tokens with claims. Its `auth` does not decide about them.
+pub(super) const CLAIMS: Barrier = Barrier {
+    name: "`require_claims`",
+    key: "require_claims",
+    stated_by: &["require_claims"],
+    opt_out: "a route for only these requests may require other claims or values instead",
+};
+/// A deny list admits all other clients, so it does not decide about an allow list.
+pub(super) const ACCESS: Barrier = Barrier {
     name: "`access`",
-    stated_by: &["access", "match.client"],
-    stated_in_site_by: &["access.allow", "match.client"],
-    opt_out: r#"access: { allow: ["0.0.0.0/0", "::/0"] }"#,
+    key: "access",
+    stated_by: &["access.allow", "match.client"],
+    opt_out: r#"if these requests are public, add `access: { allow: ["0.0.0.0/0", "::/0"] }`"#,
 };
+/// Applies if the lost list only blocks some clients.
+pub(super) const DENY_LIST: Barrier = Barrier { stated_by: &["access", "match.client"], ..ACCESS };
 /// A fixed 401, 403 or 404 acts like an access list that denies every client.
 pub(super) const DENIAL: Barrier = Barrier { name: "`respond`", ..ACCESS };
 
-static BARRIERS: [Barrier; 5] = [
+const BARRIERS: [Barrier; 5] = [
     AUTH,
-    Barrier {
-        name: "`require_claims`",
-        stated_by: &["auth", "require_claims"],
-        stated_in_site_by: &["auth", "require_claims"],
-        ..AUTH
-    },
+    CLAIMS,
     ACCESS,
     Barrier {
         name: "`authorization`",
+        key: "authorization",
         stated_by: &["authorization"],
-        stated_in_site_by: &["authorization"],
-        opt_out: "authorization: { default: allow }",
+        opt_out: "if these requests are public, write `authorization: { default: allow }`",
     },
     DENIAL,
 ];
+
+impl Barrier {
+    /// Adapts an authentication barrier of `protected` to the authentication that `winner` has.
+    pub(super) fn for_auth_of(self, winner: &RoutePlan, protected: &RoutePlan) -> Barrier {
+        if (self != AUTH && self != CLAIMS) || lacks_claim(winner, protected) {
+            return self;
+        }
+        let opt_out = match winner.options.auth {
+            Some(_) => "if the `auth` that this route inherits is sufficient, repeat it here",
+            None => AUTH.opt_out,
+        };
+        Barrier { name: self.name, opt_out, ..AUTH }
+    }
+}
 
 /// Whether the protection `name` of `route` is a barrier.
 pub(in crate::validate) fn is_barrier(name: &str, route: &RoutePlan) -> bool {
@@ -63,20 +83,36 @@ pub(super) fn only_adds_slash(route: &RoutePlan) -> bool {
     }
 }
 
-/// Whether a route redirects to the same path, which the route that serves it can still protect.
-pub(super) fn keeps_path(route: &RoutePlan) -> bool {
-    only_adds_slash(route)
-        || matches!(&route.action, RouteAction::Redirect { to, .. } if to.contains("{path}"))
-}
-
-pub(super) fn find_barrier(name: &str, route: &RoutePlan) -> Option<&'static Barrier> {
+pub(super) fn find_barrier(name: &str, route: &RoutePlan) -> Option<Barrier> {
     // Other error statuses stand for a page that is gone or under maintenance, and hide nothing.
     if name == DENIAL.name && !is_denial(route) {
         return None;
     }
-    BARRIERS.iter().find(|barrier| barrier.name == name)
+    BARRIERS.into_iter().find(|barrier| barrier.name == name)
 }
 
 pub(super) fn is_denial(route: &RoutePlan) -> bool {
     matches!(route.action, RouteAction::Respond { status: 401 | 403 | 404, .. })
+}
+
+/// Whether `access` admits every client that it does not name.
+pub(super) fn is_open_by_default(access: &Access) -> bool {
+    !access.is_allow_list() && access.boundaries().any(|ip| ip.is_ipv4() && access.allows(ip))
+}
+
+/// Whether a route gives no client more than its own fixed response or redirect.
+pub(super) fn exposes_nothing(route: &RoutePlan) -> bool {
+    let access = &route.access;
+    let denies_everyone = !access.has_geo() && access.boundaries().all(|ip| !access.allows(ip));
+    denies_everyone || !matches!(route.action, RouteAction::Forward(_))
+}
+
+/// Whether both routes accept tokens, and `protected` requires a claim that `winner` does not.
+fn lacks_claim(winner: &RoutePlan, protected: &RoutePlan) -> bool {
+    let [Some(own), Some(other)] =
+        [winner, protected].map(|route| route.options.auth.as_ref().and_then(|auth| auth.jwt()))
+    else {
+        return false;
+    };
+    other.required_claims.iter().any(|claim| !own.required_claims.contains(claim))
 }

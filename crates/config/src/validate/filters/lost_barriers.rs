@@ -3,11 +3,14 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use tidegate_http::route::{Bypass, Exceptions, MatchPlan, takeovers};
+use tidegate_http::route::{Bypass, Exceptions, MatchPlan, PathPattern, takeovers};
 use tidegate_proxy::http::Protections;
-use tidegate_proxy::plan::http_plan::{ClosedOverlaps, HttpPlan, RoutePlan};
+use tidegate_proxy::plan::http_plan::{ClosedOverlaps, HttpPlan, PathMatch, RoutePlan};
 
-use super::barriers::{Barrier, DENIAL, find_barrier, is_denial, keeps_path};
+use super::barriers::{
+    ACCESS, Barrier, CLAIMS, DENIAL, DENY_LIST, exposes_nothing, find_barrier, is_denial,
+    is_open_by_default,
+};
 use super::site_overlaps::{SiteRoutes, describe_paths};
 use super::{Diagnostics, RouteRecord};
 use crate::error::quote;
@@ -31,13 +34,11 @@ impl Barriers<'_> {
     pub(super) fn check(&self, diagnostics: &mut Diagnostics<'_>) -> ClosedOverlaps {
         let mut closed = ClosedOverlaps::new();
         let mut losses = BTreeMap::new();
-        for bypass in self.find_bypasses() {
+        for (barrier, bypass) in self.find_losses() {
             let [winner, protected] =
                 [bypass.winner, bypass.protected].map(|plan| self.route_indexes[plan]);
             closed.entry(winner).or_default().insert(protected);
-            for barrier in self.dropped(bypass.winner, bypass.protected) {
-                losses.entry((winner, barrier.name)).or_insert((barrier, bypass.clone()));
-            }
+            losses.entry((winner, barrier.name)).or_insert((barrier, bypass));
         }
         for (&(route, name), (barrier, bypass)) in &losses {
             // The fix for a parent also applies to its nested routes.
@@ -51,11 +52,8 @@ impl Barriers<'_> {
                 self.records[self.route_indexes[bypass.protected]].label(),
                 describe_paths(bypass.example.as_deref())
             );
-            let hint = format!(
-                "copy that setting here or to a narrower route, or write `{}` if these requests are public",
-                barrier.opt_out
-            );
-            let field = format!("{}.{}", self.records[route].path, barrier.stated_by[0]);
+            let hint = hint(barrier, &self.plans[bypass.winner]);
+            let field = format!("{}.{}", self.records[route].path, barrier.key);
             diagnostics.unsafe_setting(&field, message, hint);
         }
         closed
@@ -67,7 +65,7 @@ impl Barriers<'_> {
         self.missing(winner, protected).next().is_some()
     }
 
-    fn find_bypasses(&self) -> Vec<Bypass> {
+    fn find_losses(&self) -> Vec<(Barrier, Bypass)> {
         let mut found = Vec::new();
         // A route below a fixed response is the only way to serve that path, so it is intended.
         for (exceptions, is_fixed) in [(Exceptions::Include, false), (Exceptions::Skip, true)] {
@@ -76,37 +74,92 @@ impl Barriers<'_> {
                 !self.by_route[route].is_empty() && is_denial(&self.http.routes[route]) == is_fixed
             };
             let is_weaker = |winner, protected| self.dropped(winner, protected).next().is_some();
-            found.extend(takeovers(self.plans, exceptions, usize::MAX, is_protected, is_weaker));
+            for bypass in takeovers(self.plans, exceptions, usize::MAX, is_protected, is_weaker) {
+                let dropped = self.dropped(bypass.winner, bypass.protected);
+                found.extend(dropped.map(|barrier| (barrier, bypass.clone())));
+            }
         }
+        found.extend(self.find_unrelated_claims().into_iter().map(|bypass| (CLAIMS, bypass)));
         // A parent is the better example than the nested routes that inherit its barrier.
-        found.sort_by_key(|bypass| self.route_of(bypass.protected).parent.is_some());
+        found.sort_by_key(|(_, bypass)| self.route_of(bypass.protected).parent.is_some());
         found
     }
 
-    /// The barriers of the plan `protected` that the plan `winner` drops without saying so.
-    fn dropped(&self, winner: usize, protected: usize) -> impl Iterator<Item = &'static Barrier> {
-        let missing = self.missing(self.route_indexes[winner], self.route_indexes[protected]);
-        missing.filter(move |barrier| {
-            !keeps_path(self.route_of(winner))
-                && !self.is_stated(barrier, winner, protected)
-                && !self.is_default_response(barrier, winner, protected)
-                && !self.is_separate_host(winner, protected)
-        })
+    /// Finds the routes whose `require_claims` is not meant for the protected route, because they
+    /// also match other requests.
+    fn find_unrelated_claims(&self) -> Vec<Bypass> {
+        let is_protected = |plan: usize| {
+            let route = self.route_of(plan);
+            let tokens = route.options.auth.as_ref().and_then(|auth| auth.jwt());
+            tokens.is_some_and(|tokens| !tokens.required_claims.is_empty()) && !route.is_catch_all()
+        };
+        let is_weaker = |winner, protected| {
+            self.exposed(winner, protected).any(|barrier| barrier == CLAIMS)
+                && !self.repeats_match(winner, protected)
+        };
+        takeovers(self.plans, Exceptions::Skip, usize::MAX, is_protected, is_weaker)
     }
 
-    fn missing(&self, winner: usize, protected: usize) -> impl Iterator<Item = &'static Barrier> {
+    /// Whether the plan `winner` repeats the path and the conditions of the plan `protected`.
+    fn repeats_match(&self, winner: usize, protected: usize) -> bool {
+        let (plan, other) = (&self.plans[winner], &self.plans[protected]);
+        let repeats_path = match (&self.route_of(winner).matches.paths[..], &other.path) {
+            ([PathMatch::Regex(text)], PathPattern::Prefix(prefix)) => {
+                text.starts_with(&format!("^{prefix}/"))
+            }
+            _ => plan.path == other.path,
+        };
+        repeats_path
+            && (other.methods.is_empty() || plan.methods == other.methods)
+            && other.headers.iter().all(|header| plan.headers.contains(header))
+            && other.conditions.iter().all(|condition| plan.conditions.contains(condition))
+    }
+
+    /// The barriers of the plan `protected` that the plan `winner` drops without saying so.
+    fn dropped(&self, winner: usize, protected: usize) -> impl Iterator<Item = Barrier> {
+        self.exposed(winner, protected)
+            .filter(move |barrier| !self.is_stated(barrier, winner, protected))
+    }
+
+    /// The barriers of the plan `protected` for which the plan `winner` needs an exception.
+    fn exposed(&self, winner: usize, protected: usize) -> impl Iterator<Item = Barrier> {
+        let missing = self.missing(self.route_indexes[winner], self.route_indexes[protected]);
+        missing
+            .filter(move |barrier| {
+                !exposes_nothing(self.route_of(winner))
+                    && !self.is_default_response(barrier, winner, protected)
+                    && !self.is_separate_host(winner, protected)
+            })
+            .map(move |barrier| {
+                if barrier == ACCESS && self.loses_only_deny_lists(winner, protected) {
+                    return DENY_LIST;
+                }
+                barrier.for_auth_of(self.route_of(winner), self.route_of(protected))
+            })
+    }
+
+    fn missing(&self, winner: usize, protected: usize) -> impl Iterator<Item = Barrier> {
         let names = self.by_route[protected].all_missing_from(&self.by_route[winner]);
         names.filter_map(move |name| find_barrier(name, &self.http.routes[protected]))
     }
 
+    /// Whether another deny list can replace the lists of the plan `protected` that the plan `winner`
+    /// does not inherit. A site's list cannot, because its author may not know about those lists.
+    fn loses_only_deny_lists(&self, winner: usize, protected: usize) -> bool {
+        let (route, other) = (self.route_of(winner), self.route_of(protected));
+        let inherited = self.http.parent_of(route).map(|parent| &parent.access);
+        let mut lists =
+            self.http.parent_of(other).into_iter().chain([other]).map(|level| &level.access);
+        !self.is_site_apart_from(winner, protected)
+            && lists.all(|list| is_open_by_default(list) || Some(list) == inherited)
+    }
+
     /// Whether the route of the plan `winner`, or its parent, makes its own decision about `barrier`.
     fn is_stated(&self, barrier: &Barrier, winner: usize, protected: usize) -> bool {
-        let is_site = self.is_site_apart_from(winner, protected);
-        let keys = if is_site { barrier.stated_in_site_by } else { barrier.stated_by };
         let levels = [Some(self.route_indexes[winner]), self.deciding_parent(winner, protected)];
         levels.into_iter().flatten().any(|route| {
-            keys.iter()
-                .any(|key| self.positions.has(&format!("{}.{key}", self.records[route].path)))
+            let path = &self.records[route].path;
+            barrier.stated_by.iter().any(|key| self.positions.has(&format!("{path}.{key}")))
         })
     }
 
@@ -160,6 +213,21 @@ impl Barriers<'_> {
 /// The barriers of each route of `http`.
 pub(super) fn of_routes(http: &HttpPlan) -> Vec<Protections> {
     http.routes.iter().map(|route| Protections::barriers_of(route, http.parent_of(route))).collect()
+}
+
+fn hint(barrier: &Barrier, winner: &MatchPlan) -> String {
+    // A regex outranks every prefix, and the first of two expressions wins.
+    let route = match winner.path {
+        PathPattern::Regex(_) => "a `path_regex` route above this one",
+        _ => "a route",
+    };
+    let copy = match barrier.name {
+        // On the winning route, a fixed response would block all of its requests.
+        name if name == DENIAL.name => "copy that `respond`",
+        name if name == CLAIMS.name => "copy that route's `auth` and `require_claims` here, or",
+        _ => "copy that setting here, or",
+    };
+    format!("{copy} to {route} that has the conditions of both routes; {}", barrier.opt_out)
 }
 
 fn share_backend(route: &RoutePlan, other: &RoutePlan) -> bool {

@@ -89,7 +89,7 @@ async fn rule_without_sites_returns_404_and_its_settings_apply_to_a_new_site() {
 #[tokio::test(flavor = "multi_thread")]
 async fn site_wins_over_a_route_without_a_host_and_explain_names_both_files() {
     let node = start("routes: [{ name: admin, match: { path: /admin }, respond: 403 }]").await;
-    let site = "{ match: { host: shop.test }, respond: 200, access: { allow: [0.0.0.0/0] } }";
+    let site = "{ match: { host: shop.test }, respond: 200 }";
     set_site(&node, "shop.yaml", Some(site)).await;
     assert_eq!(status(&get_once(&node, "shop.test", "/admin").await), 200);
     assert_eq!(status(&get_once(&node, "blog.test", "/admin").await), 403);

@@ -268,4 +268,61 @@ fn routes_that_expose_nothing_need_no_exception() {
     ] {
         assert_eq!(lost_barriers(&routes), [""; 0], "{routes}");
     }
+    for winner in [
+        "match: { path: /a/healthz }, respond: 200",
+        "match: { path_prefix: /a, method: OPTIONS }, respond: 204",
+        "match: { path: /a }, redirect: /a/",
+        "match: { host: old.test }, redirect: 'https://a.test/'",
+        "match: { path: /a/b }, upstream: app, access: { deny: [0.0.0.0/0, '::/0'] }",
+    ] {
+        let routes =
+            format!("{{ match: {{ path_prefix: /a }}, {LOGIN}, upstream: app }}, {{ {winner} }}");
+        assert_eq!(lost_barriers(&routes), [""; 0], "{winner}");
+    }
+}
+
+#[test]
+fn deny_list_is_an_exception_only_to_another_deny_list() {
+    for (protection, count) in [
+        ("upstream: app, access: { allow: [192.0.2.0/24] }", 1),
+        ("upstream: app, access: { deny: [0.0.0.0/0] }", 1),
+        ("respond: 403", 1),
+        ("upstream: app, access: { deny: [192.0.2.0/24] }", 0),
+    ] {
+        let routes = |allow: &str| {
+            format!(
+                "{{ match: {{ path_prefix: /admin }}, {protection} }}, \
+                 {{ match: {{ host: a.test }}, upstream: app, access: {{ deny: [198.51.100.7], {allow} }} }}"
+            )
+        };
+        assert_eq!(lost_barriers(&routes("")), ["routes[1].access"][..count], "{protection}");
+        assert_eq!(lost_barriers(&routes("allow: [0.0.0.0/0, '::/0']")), [""; 0], "{protection}");
+    }
+}
+
+#[test]
+fn hints_name_a_route_that_removes_the_error() {
+    let bots = "headers: { user-agent: { regex: BadBot } }";
+    for (protected, winner, expected, added) in [
+        (
+            format!("match: {{ path_prefix: /admin }}, upstream: app, {LOGIN}"),
+            "path_regex: 'css$'",
+            "to a `path_regex` route above this one",
+            format!("match: {{ path_regex: '^/admin/.*css$' }}, upstream: app, {LOGIN}"),
+        ),
+        (
+            format!("match: {{ {bots} }}, respond: 403"),
+            "path_prefix: /api",
+            "copy that `respond` to a route that has the conditions of both routes",
+            format!("match: {{ path_prefix: /api, {bots} }}, respond: 403"),
+        ),
+    ] {
+        let routes = format!("{{ {protected} }}, {{ match: {{ {winner} }}, backends: ['b:1'] }}");
+        let rule = http_rule(&format!("routes: [{routes}]"));
+        let loaded = stored(&rule.replace("upstream: app", "backends: ['b:1']"));
+        let errors = loaded.plan.written.unsafe_settings().to_string();
+        assert!(errors.contains(expected), "{errors}");
+        let fixed = format!("{{ name: added, {added} }}, {routes}");
+        assert_eq!(lost_barriers(&fixed.replace("backends: ['b:1']", "upstream: app")), [""; 0]);
+    }
 }
