@@ -8,6 +8,9 @@ use crate::template::captures::Captures;
 use crate::template::{Template, TemplateError, Values};
 use crate::uri::path::{interpretations, normalize};
 
+/// Precedes the number of a group in the result of [`Rewrite::with_marked_captures`].
+pub const CAPTURE_MARK: &str = "~group~";
+
 /// A route's `rewrite` template.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rewrite {
@@ -47,6 +50,11 @@ impl Rewrite {
     pub fn sample_path(&self, path: &str) -> String {
         let target = self.apply(path, None, Some(&Captures::sample()));
         target.map(|target| target.path).unwrap_or_default()
+    }
+
+    /// The target for `path`, with [`CAPTURE_MARK`] and the group's number in place of each capture.
+    pub fn with_marked_captures(&self, path: &str) -> Option<Target> {
+        self.apply(path, None, Some(&Captures::numbered(CAPTURE_MARK)))
     }
 
     /// Whether the new path is `/{1}` or another capture without any fixed part.

@@ -79,6 +79,18 @@ impl Captures {
         Captures { path: "a".to_owned(), groups: std::array::from_fn(|_| 0..1) }
     }
 
+    /// Captures in which every group is `mark` followed by the group's number.
+    pub(crate) fn numbered(mark: &str) -> Self {
+        let mut path = String::new();
+        let groups = std::array::from_fn(|index| {
+            let start = path.len();
+            path.push_str(mark);
+            path.push_str(&(index + 1).to_string());
+            start..path.len()
+        });
+        Captures { path, groups }
+    }
+
     /// The text of group `number`, counted from 1. It is empty if the group did not match.
     pub fn get(&self, number: usize) -> &str {
         let range = number.checked_sub(1).and_then(|index| self.groups.get(index));

@@ -43,7 +43,8 @@ pub use error::reason_labels;
 pub(crate) use explain::explain_request;
 pub(crate) use record::request_strings::RequestStrings;
 pub use route::{
-    Protections, Route, RouteCache, RouteMirror, RouteParts, RuleCache, opens_backend,
+    Protections, Route, RouteCache, RouteMirror, RouteParts, RuleCache, maps_to_backend_root,
+    opens_backend,
 };
 pub use rule::HttpRule;
 pub use rule::identity_headers::matched_identity_headers;

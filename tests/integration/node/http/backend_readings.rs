@@ -14,6 +14,10 @@ async fn rewritten_path_cannot_reach_a_protected_path_of_the_same_backend() {
          { match: { path_prefix: /wiki }, strip_prefix: /wiki, OTHER }, \
          { match: { path_prefix: /site }, strip_prefix: /site, APP, \
            request_headers: { set: { Host: site.test } } }, \
+         { match: { path_prefix: /same }, strip_prefix: /same, APP, \
+           request_headers: { set: { Host: '{host}' } } }, \
+         { match: { path_prefix: /port }, strip_prefix: /port, APP, \
+           request_headers: { set: { Host: '{host}:81' } } }, \
          { match: { path_prefix: /open }, strip_prefix: /open, APP, \
            http: { reject_ambiguous: false } }]",
     )
@@ -30,6 +34,9 @@ async fn rewritten_path_cannot_reach_a_protected_path_of_the_same_backend() {
         ("GET /wiki/admin", 200),
         ("GET /wiki/metrics", 200),
         ("GET /site/admin", 200),
+        ("GET /same/news", 200),
+        ("GET /same/admin", 400),
+        ("GET /port/admin", 400),
         ("GET /open/admin", 200),
         ("GET /app/login", 200),
         ("GET /login", 429),
@@ -43,13 +50,97 @@ async fn rewritten_path_cannot_reach_a_protected_path_of_the_same_backend() {
 async fn protected_route_with_a_stripped_prefix_protects_its_backend_path() {
     let site = Site::start(
         "APP, routes: [{ match: { path_prefix: /v1/admin }, strip_prefix: /v1, PRIVATE, APP }, \
-         { match: { path_prefix: /v2 }, strip_prefix: /v2, APP }, \
-         { match: { path_prefix: /office }, strip_prefix: /office, PRIVATE, APP }]",
+         { match: { path_prefix: /v2 }, strip_prefix: /v2, APP }]",
     )
     .await;
     let cases =
         [("GET /admin/a", 400), ("GET /v2/admin", 400), ("GET /news", 200), ("GET /v2/news", 200)];
     site.assert_statuses(2, &cases).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn protected_route_to_the_root_leaves_the_paths_of_other_routes_open() {
+    let site = Site::start(
+        "APP, routes: [{ match: { path_prefix: /tool }, strip_prefix: /tool, PRIVATE, APP }, \
+         { match: { path_regex: '^/ops/(.*)' }, rewrite: '/{1}', PRIVATE, APP }, \
+         { match: { path_prefix: /tool/public }, strip_prefix: /tool, \
+           access: { allow: [0.0.0.0/0, '::/0'] }, APP }, \
+         { match: { path_regex: '^/ui/(css/.*)' }, rewrite: '/{1}', APP }, \
+         { match: { path_prefix: /hooks }, strip_prefix: /hooks, rewrite_prefix: /in, APP }]",
+    )
+    .await;
+    let cases = ["GET /news", "GET /tool/public/a", "GET /ui/css/a.css", "GET /hooks/a"];
+    site.assert_statuses(2, &cases.map(|request| (request, 200))).await;
+}
+
+/// `check` compares addresses, so it misses backends that have only their name in common.
+#[tokio::test(flavor = "multi_thread")]
+async fn open_route_to_the_root_of_a_protected_backend_is_rejected_at_run_time() {
+    for protected in [
+        "match: { path_prefix: /tool }, strip_prefix: /tool",
+        "match: { path_regex: '^/tool/(.*)' }, rewrite: '/{1}'",
+    ] {
+        let site = Site::start(&format!(
+            "routes: [{{ {protected}, PRIVATE, backends: [{{ name: app, address: 'SELF:1' }}] }}, \
+             {{ match: {{ path_prefix: /hooks }}, strip_prefix: /hooks, \
+               backends: [{{ name: app, address: 'SELF:2' }}] }}]"
+        ))
+        .await;
+        site.assert_statuses(2, &[("GET /hooks/users", 400)]).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn protected_route_protects_the_target_of_its_rewrite() {
+    let site = Site::start(
+        "APP, routes: [{ match: { path_regex: '^/manage/(.*)' }, rewrite: '/admin/{1}', PRIVATE, APP }, \
+         { match: { path: /stats }, rewrite: /metrics, PRIVATE, APP }, \
+         { match: { path_regex: '^/(?:e|edit)/([0-9]+)$' }, rewrite: '/posts/{1}/edit', PRIVATE, APP }, \
+         { match: { path_regex: '^/o(/.*)?' }, rewrite: '/ops/{1}', PRIVATE, APP }, \
+         { match: { path_prefix: /staff }, rewrite: '/v2{path}', PRIVATE, APP }, \
+         { match: { path: /send, method: POST }, rewrite: /messages, PRIVATE, APP }, \
+         { match: { path: /login }, rewrite: /session, rate_limit: { limit: 1, window: 30d }, APP }, \
+         { match: { path: /health }, rewrite: /admin/health, APP }, \
+         { match: { path_prefix: /app }, strip_prefix: /app, APP }, \
+         { match: { path_prefix: /wiki }, strip_prefix: /wiki, OTHER }]",
+    )
+    .await;
+    let cases = [
+        ("GET /admin/users", 400),
+        ("GET /ADMIN;x/users", 400),
+        ("GET /app/admin/users", 400),
+        ("GET /administrator", 200),
+        ("GET /health", 200),
+        ("GET /wiki/admin/users", 200),
+        ("GET /metrics", 400),
+        ("GET /metrics/help", 200),
+        ("GET /posts/7/edit", 400),
+        ("GET /posts/7", 200),
+        ("GET /posts/how-to/edit", 200),
+        ("GET /app/ops/a", 400),
+        ("GET /v2/staff/a", 400),
+        ("GET /v2/news", 200),
+        ("POST /messages", 400),
+        ("GET /messages", 200),
+        ("GET /session", 200),
+        ("GET /login", 429),
+    ];
+    site.assert_statuses(2, &cases).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn public_target_of_a_protected_rewrite_stays_open() {
+    let site = Site::start(
+        "APP, routes: [{ match: { path_prefix: /admin }, rewrite: /index.php, PRIVATE, APP }, \
+         { match: { path_prefix: /blog }, rewrite: /index.php, APP }, \
+         { match: { path: /home }, rewrite: /, PRIVATE, APP }, \
+         { match: { path: /stats }, rewrite: /status, PRIVATE, APP }, \
+         { match: { path: /status }, APP }, \
+         { match: { path_regex: '^/edit/(.*)' }, rewrite: '/wiki/{1}?action=edit', PRIVATE, APP }]",
+    )
+    .await;
+    let cases = ["GET /blog/a", "GET /index.php", "GET /", "GET /status", "GET /wiki/a"];
+    site.assert_statuses(2, &cases.map(|request| (request, 200))).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -108,11 +199,21 @@ async fn route_for_the_top_of_a_directory_does_not_affect_its_pages() {
 
 #[test]
 fn open_route_to_the_root_of_a_protected_backend_is_an_error() {
+    for protected in [
+        "name: rest",
+        "match: { path_prefix: /tool }, strip_prefix: /tool",
+        "match: { path_regex: '^/tool/(.*)' }, rewrite: '/{1}'",
+    ] {
+        assert_open_route_is_an_error(protected);
+    }
+}
+
+fn assert_open_route_is_an_error(protected: &str) {
     let check = |settings: &str| {
         let dir = tempfile::tempdir().unwrap();
         let text = format!(
             "rules: [{{ listen: '127.0.0.1:80', protocol: http, routes: [\
-             {{ name: rest, access: {{ allow: [10.0.0.0/8] }}, backends: ['127.0.0.1:81'] }}, \
+             {{ {protected}, access: {{ allow: [10.0.0.0/8] }}, backends: ['127.0.0.1:81'] }}, \
              {{ {settings} }}] }}]"
         );
         std::fs::write(dir.path().join("lb.yaml"), text).unwrap();
@@ -136,6 +237,10 @@ fn open_route_to_the_root_of_a_protected_backend_is_an_error() {
         for access in ["allow: [192.0.2.0/24]", "allow: [0.0.0.0/8, '2001:db8::/32']"] {
             assert_eq!(check(&route(access)), Ok(()));
         }
+    }
+    if protected.contains("/tool") {
+        let reads = protected.replace("match: {", "match: { method: GET,");
+        assert_eq!(check(&format!("{reads}, backends: ['127.0.0.1:81']")), Ok(()));
     }
 }
 

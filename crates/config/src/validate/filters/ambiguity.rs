@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use tidegate_base::common::Endpoint;
-use tidegate_proxy::http::{Protections, opens_backend};
+use tidegate_proxy::http::{Protections, maps_to_backend_root, opens_backend};
 use tidegate_proxy::plan::http_plan::{HttpPlan, RoutePlan};
 use tidegate_proxy::upstream::PoolPlan;
 
@@ -45,9 +45,11 @@ pub(super) fn check(
     }
     let protected = Vec::from_iter(routes.iter().filter(|route| !route.barriers.is_empty()));
     let catch_alls = Vec::from_iter(routes.iter().filter(|route| route.plan.is_catch_all()));
+    let roots = protected.iter().copied().filter(|route| maps_to_backend_root(route.plan));
+    let roots = Vec::from_iter(roots);
     for route in &routes[..http.routes.len()] {
         if route.plan.options.rejects_ambiguous && is_open(route.plan) {
-            route.check_open_backend(&catch_alls, diagnostics);
+            route.check_open_backend(&catch_alls, &roots, diagnostics);
         }
     }
     let lenient = routes
@@ -90,9 +92,15 @@ impl<'a> ComparedRoute<'a> {
         ComparedRoute { label, path, plan, barriers, backends }
     }
 
-    /// Reports this route if one of the `catch_alls` protects the backend whose paths it publishes.
+    /// Reports this route if one of the `catch_alls` or `roots` protects the backend whose paths it
+    /// publishes. The `roots` are the routes that rewrite to the backend's `/`.
     /// At run time, the ambiguity check rejects all of its requests.
-    fn check_open_backend(&self, catch_alls: &[&Self], diagnostics: &mut Diagnostics<'_>) {
+    fn check_open_backend(
+        &self,
+        catch_alls: &[&Self],
+        roots: &[&Self],
+        diagnostics: &mut Diagnostics<'_>,
+    ) {
         let for_host = |host: &str| {
             let lists_host = |other: &&&Self| {
                 other.plan.matches.hosts.iter().any(|pattern| covers(pattern, host))
@@ -103,10 +111,13 @@ impl<'a> ComparedRoute<'a> {
         };
         let hosts = self.plan.matches.hosts.iter().map(String::as_str);
         let hosts = hosts.chain(self.plan.matches.hosts.is_empty().then_some(""));
-        for other in hosts.filter_map(for_host) {
-            if other.plan.rewrite.is_none()
-                && other.plan.strip_prefix.is_none()
-                && other.plan.backend_host() == self.plan.backend_host()
+        let unchanged = hosts
+            .filter_map(for_host)
+            .filter(|other| other.plan.rewrite.is_none() && other.plan.strip_prefix.is_none());
+        let rewritten =
+            roots.iter().filter(|other| self.shares_host(other) && !self.has_same_mapping(other));
+        for other in unchanged.chain(rewritten) {
+            if other.plan.backend_host() == self.plan.backend_host()
                 && !self.backends.is_disjoint(&other.backends)
                 && let Some(key) = other.barriers.missing_from(&self.barriers)
             {
@@ -121,6 +132,17 @@ impl<'a> ComparedRoute<'a> {
                 return;
             }
         }
+    }
+
+    /// Whether both routes publish each backend path at the same public path. Their conditions, such
+    /// as the method, then divide the requests on purpose.
+    fn has_same_mapping(&self, other: &ComparedRoute<'_>) -> bool {
+        let (one, other) = (self.plan, other.plan);
+        one.rewrite == other.rewrite
+            && match one.rewrite {
+                Some(_) => one.matches.paths == other.matches.paths,
+                None => one.strip_prefix == other.strip_prefix,
+            }
     }
 
     /// Describes the first protection that a request for this route could evade.

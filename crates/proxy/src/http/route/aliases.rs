@@ -1,9 +1,12 @@
 //! The facts about a route that show whether it publishes the same backend paths as another route.
 
+use std::borrow::Cow;
 use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
 
 use tidegate_http::route::PathPattern;
 
+use super::rewrite_targets::{RewriteTargets, has_fixed_start, target_pattern};
 use super::{PrefixRewrite, Protections, Route};
 use crate::plan::http_plan::{PathMatch, RoutePlan};
 
@@ -18,16 +21,18 @@ pub(in crate::http) struct Aliases {
     /// Whether the route admits every client, and its rewrite lets them choose any path of the backend.
     pub(in crate::http) opens_backend: bool,
     /// Whether the route publishes all paths of the backend, and so singles none of them out.
-    is_whole_backend: bool,
+    pub(in crate::http) is_whole_backend: bool,
     /// The `Host` that the route sets. A backend can serve other resources for another host.
     pub(in crate::http) backend_host: Option<String>,
     /// The path mappings through which a protected route may publish this route's backend paths.
     /// `None` stands for the routes that forward their paths unchanged.
     pub(in crate::http) mappings: Vec<Option<PrefixRewrite>>,
+    /// The paths of this route's backends that stricter routes reach with `rewrite`.
+    pub(in crate::http) rewrite_targets: Vec<Arc<RewriteTargets>>,
 }
 
 impl Aliases {
-    /// Leaves the mappings empty, because they depend on the other routes.
+    /// Leaves the mappings and the rewrite targets empty, because they depend on the other routes.
     pub(super) fn new(
         plan: &RoutePlan,
         parent: Option<&RoutePlan>,
@@ -39,11 +44,8 @@ impl Aliases {
             (None, Some(prefix)) => prefix.replace(path).into_owned(),
             (None, None) => path.to_owned(),
         };
-        let any_path = [PathMatch::Prefix("/".to_owned())];
-        let patterns =
-            if plan.matches.paths.is_empty() { &any_path[..] } else { &plan.matches.paths };
         let (mut maps_to_root, mut names_pages) = (false, false);
-        for pattern in patterns {
+        for pattern in path_patterns(plan).iter() {
             let path = match pattern {
                 PathMatch::Prefix(path) if path != "/" => path.as_str(),
                 PathMatch::Exact(path) => path.as_str(),
@@ -58,7 +60,12 @@ impl Aliases {
             let page = format!("{}/{ARBITRARY_PAGE}", path.trim_end_matches('/'));
             aliases.named_targets.push(to_backend(&page));
             let is_root = match &plan.rewrite {
-                Some(rewrite) => rewrite.is_only_a_capture(),
+                Some(rewrite) => {
+                    rewrite.is_only_a_capture()
+                        && target_pattern(rewrite, pattern).is_none_or(|target| {
+                            accepts(plan, &target, &format!("/{ARBITRARY_PAGE}"))
+                        })
+                }
                 None => {
                     prefix.is_some() && to_backend(path) == "/" && accepts(plan, pattern, &page)
                 }
@@ -79,29 +86,47 @@ pub fn opens_backend(plan: &RoutePlan, parent: Option<&RoutePlan>) -> bool {
     Aliases::new(plan, parent, PrefixRewrite::new(plan).as_ref()).opens_backend
 }
 
-/// Fills in the mappings of all `routes` of a rule.
-pub(in crate::http) fn link_aliases(routes: &mut [&mut Route]) {
-    if !routes.iter().any(|route| route.is_protected()) {
-        return;
+/// Whether the route of `plan` rewrites its paths so that they cover all paths of the backend.
+pub fn maps_to_backend_root(plan: &RoutePlan) -> bool {
+    Aliases::new(plan, None, PrefixRewrite::new(plan).as_ref()).is_whole_backend
+}
+
+/// Fills in the mappings and the rewrite targets of all `routes` of a rule. They are in the order of
+/// `plans`, followed by the default backends.
+pub(in crate::http) fn link_aliases(plans: &[RoutePlan], routes: &mut [&mut Route]) {
+    if routes.iter().any(|route| route.is_protected()) {
+        link_mappings(routes);
+        link_rewrite_targets(plans, routes);
     }
+}
+
+fn link_mappings(routes: &mut [&mut Route]) {
     let mut prefixes: HashMap<String, BTreeSet<PrefixRewrite>> = HashMap::new();
+    // The prefixes of the routes that protect a whole backend.
+    let mut roots: HashMap<String, BTreeSet<PrefixRewrite>> = HashMap::new();
     let blocking = routes.iter().filter(|route| route.is_blocking());
     let blocked = Vec::from_iter(blocking.flat_map(|route| &route.aliases.named_targets));
     for route in routes.iter() {
         let Some(prefix) = &route.prefix else { continue };
         let protects_part = route.is_protected() && !route.aliases.is_whole_backend;
         // A fixed error below the prefix hides a path of this route's backends.
-        if !protects_part && !blocked.iter().any(|path| path.starts_with(&prefix.strip)) {
+        let table = if protects_part || blocked.iter().any(|path| path.starts_with(&prefix.strip)) {
+            &mut prefixes
+        } else if route.is_protected() {
+            &mut roots
+        } else {
             continue;
-        }
+        };
         for name in backend_names(route) {
-            prefixes.entry(name).or_default().insert(prefix.clone());
+            table.entry(name).or_default().insert(prefix.clone());
         }
     }
     for route in routes {
         let mut mappings = BTreeSet::from([None]);
-        if !prefixes.is_empty() {
-            for shared in backend_names(route).filter_map(|name| prefixes.get(&name)) {
+        // Only a route that opens a whole backend conflicts with one that protects all of it.
+        let tables = [Some(&prefixes), route.aliases.opens_backend.then_some(&roots)];
+        for table in tables.into_iter().flatten().filter(|table| !table.is_empty()) {
+            for shared in backend_names(route).filter_map(|name| table.get(&name)) {
                 mappings.extend(shared.iter().cloned().map(Some));
             }
         }
@@ -111,6 +136,79 @@ pub(in crate::http) fn link_aliases(routes: &mut [&mut Route]) {
         }
         route.aliases.mappings = mappings.into_iter().collect();
     }
+}
+
+fn link_rewrite_targets(plans: &[RoutePlan], routes: &mut [&mut Route]) {
+    if plans.iter().all(|plan| plan.rewrite.is_none()) {
+        return;
+    }
+    let mut by_backend: HashMap<String, Vec<usize>> = HashMap::new();
+    for (index, route) in routes.iter().enumerate() {
+        for name in backend_names(route) {
+            by_backend.entry(name).or_default().push(index);
+        }
+    }
+    for (index, plan) in plans.iter().enumerate() {
+        let protected = &*routes[index];
+        let Some(rewrite) = &plan.rewrite else { continue };
+        if !protected.is_protected() {
+            continue;
+        }
+        let sharing = backend_names(protected).filter_map(|name| by_backend.get(&name));
+        let mut peers = BTreeSet::from_iter(sharing.flatten().copied());
+        peers.retain(|&peer| {
+            peer != index && routes[peer].aliases.backend_host == protected.aliases.backend_host
+        });
+        let patterns = path_patterns(plan);
+        let paths = patterns.iter().filter_map(|pattern| target_pattern(rewrite, pattern));
+        let mut paths = Vec::from_iter(paths);
+        // The root, and a page that an open route names, such as a front controller, are public.
+        paths.retain(|target| {
+            let PathMatch::Exact(path) = target else { return true };
+            let publishes = |&peer: &usize| {
+                plans.get(peer).is_some_and(|open| serves_hosts_of(open, plan))
+                    && !routes[peer].protections.has_barrier()
+                    && routes[peer].aliases.named_targets.contains(path)
+            };
+            path != "/" && !peers.iter().any(publishes)
+        });
+        let singles_out_paths = paths.iter().all(has_fixed_start);
+        peers.retain(|&peer| {
+            let route = &*routes[peer];
+            let has_same_rewrite = route.rewrite == plan.rewrite;
+            let conflicts = if route.aliases.opens_backend {
+                // Routes that differ only in other conditions, such as the method, are not aliases.
+                !has_same_rewrite
+                    || plans.get(peer).is_none_or(|open| open.matches.paths != plan.matches.paths)
+            } else {
+                singles_out_paths && !has_same_rewrite
+            };
+            conflicts
+                && (protected.protections.missing_from(&route.protections).is_some()
+                    || protected.adds_limits_to(route))
+        });
+        if !peers.is_empty()
+            && let Some(targets) = RewriteTargets::new(index, plan, paths).map(Arc::new)
+        {
+            for peer in peers {
+                routes[peer].aliases.rewrite_targets.push(Arc::clone(&targets));
+            }
+        }
+    }
+}
+
+/// Whether the route of `plan` matches any host, or lists each host of `other`.
+fn serves_hosts_of(plan: &RoutePlan, other: &RoutePlan) -> bool {
+    let (hosts, others) = (&plan.matches.hosts, &other.matches.hosts);
+    hosts.is_empty() || !others.is_empty() && others.iter().all(|host| hosts.contains(host))
+}
+
+/// The path patterns of the route of `plan`. A route without any matches every path.
+fn path_patterns(plan: &RoutePlan) -> Cow<'_, [PathMatch]> {
+    if plan.matches.paths.is_empty() {
+        return Cow::Owned(vec![PathMatch::Prefix("/".to_owned())]);
+    }
+    Cow::Borrowed(&plan.matches.paths)
 }
 
 /// Whether the `pattern` of the route of `plan` matches `page`, which is below its prefix.

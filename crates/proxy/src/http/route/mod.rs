@@ -7,6 +7,7 @@ mod groups;
 mod inherited;
 mod parts;
 mod protection;
+mod rewrite_targets;
 
 use std::borrow::Cow;
 use std::net::IpAddr;
@@ -14,7 +15,7 @@ use std::sync::Arc;
 
 use aliases::Aliases;
 pub(super) use aliases::link_aliases;
-pub use aliases::opens_backend;
+pub use aliases::{maps_to_backend_root, opens_backend};
 pub use cache::{RouteCache, RuleCache};
 pub(super) use edits::{PrefixRewrite, RouteEdits};
 pub(super) use groups::Groups;

@@ -109,7 +109,7 @@ impl HttpRule {
         let mut routes = routes.collect::<Result<Vec<_>, _>>()?;
         let mut fallback =
             default_parts.map(|parts| build(&plan.default_route(), parts)).transpose()?;
-        link_aliases(&mut Vec::from_iter(routes.iter_mut().chain(&mut fallback)));
+        link_aliases(&plan.routes, &mut Vec::from_iter(routes.iter_mut().chain(&mut fallback)));
         let response_edits = RouteEdits::for_responses(&plan.response_headers, &plan.options)?;
         // This only validates: requests without a route have no captures for these edits to use.
         capture_patterns(&RouteMatch::default(), response_edits.max_group(), matching)?;

@@ -370,10 +370,12 @@ pub struct RoutePlan {
 }
 
 impl RoutePlan {
-    /// The value that `request_headers` sets for `Host`.
+    /// The value that `request_headers` sets for `Host`, unless it only repeats the client's host name.
     pub fn backend_host(&self) -> Option<&str> {
         let mut headers = self.request_headers.set.iter();
-        headers.find(|(name, _)| name.eq_ignore_ascii_case("host")).map(|(_, value)| &**value)
+        let (_, value) = headers.find(|(name, _)| name.eq_ignore_ascii_case("host"))?;
+        let name = value.split_once(':').map_or(value.as_str(), |(name, _port)| name);
+        (name != "{host}").then_some(value.as_str())
     }
 
     /// Whether the route matches every request for its hosts.

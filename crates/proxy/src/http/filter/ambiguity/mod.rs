@@ -101,7 +101,7 @@ pub(in crate::http) fn examine(cx: &HeadersContext<'_>, report: &mut dyn FnMut(F
         report(Finding::MethodForAuth);
     }
     let mut reported = examine_readings(cx, &paths, report);
-    if !route.aliases.mappings.is_empty() {
+    if !route.aliases.mappings.is_empty() || !route.aliases.rewrite_targets.is_empty() {
         rewritten::examine(cx, &mut reported, report);
     }
 }

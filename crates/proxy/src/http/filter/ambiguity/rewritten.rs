@@ -2,7 +2,8 @@
 //!
 //! If `/app` is stripped, `/app/admin` reaches the same resource as `/admin` does. The reverse also
 //! holds: `/admin` reaches the resource of a protected `/app/admin`. The backend's path is therefore
-//! mapped back to each public path that leads to it, and routed again.
+//! mapped back to each public path that leads to it, and routed again. A `rewrite` cannot be
+//! mapped back, so the path is compared with the targets of each protected `rewrite` instead.
 
 use std::borrow::Cow;
 
@@ -58,6 +59,50 @@ pub(super) fn examine(
             return;
         }
     }
+    let request = RoutedRequest {
+        head: &head,
+        normalized_path: &normal_path,
+        ..routed_request(cx, &other_paths)
+    };
+    examine_rewrite_targets(cx, &request, reported, report);
+}
+
+/// Reports the routes whose `rewrite` can produce `request`, which has the backend's path.
+fn examine_rewrite_targets(
+    cx: &HeadersContext<'_>,
+    request: &RoutedRequest<'_>,
+    reported: &mut Vec<Option<usize>>,
+    report: &mut dyn FnMut(Finding<'_>),
+) {
+    let aliases = &cx.route.aliases;
+    for targets in &aliases.rewrite_targets {
+        let index = Some(targets.index);
+        let other = &cx.http.routes[targets.index];
+        let is_target = |head: &RequestHead<'_>, path: &str| {
+            targets.router.find_from(head, path, &cx.origin.client).is_some()
+        };
+        let mut visit = |reading: &Reading<'_>| {
+            if reading.alternative.index() == index
+                && !reported.contains(&index)
+                && let Some(finding) = compare(cx, index, reading)
+                && (defeats_protection(cx, &finding)
+                    || !aliases.named_targets.iter().any(|path| is_target(reading.head, path)))
+                && shares_backend(cx.route, other)
+            {
+                reported.push(index);
+                report(finding);
+            }
+        };
+        let (head, path) = (request.head, request.normalized_path);
+        if is_target(head, path) {
+            visit(&Reading { head, path, alternative: Alternative::Route(targets.index) });
+        }
+        let visited = targets.alternatives.visit(&targets.router, request, &mut visit);
+        if visited.is_none() && has_stricter_route(cx) {
+            report(Finding::Unknown);
+            return;
+        }
+    }
 }
 
 /// The path and the query that the backend receives.
@@ -103,16 +148,20 @@ fn is_unintended(
 ) -> bool {
     let Some(other) = cx.http.route_at(index) else { return false };
     let aliases = &cx.route.aliases;
-    // An open route to all paths of a backend defeats any protection of that backend.
-    if aliases.opens_backend
-        && mapping.is_none()
+    if defeats_protection(cx, finding)
+        && (mapping.is_none() || other.aliases.is_whole_backend)
         && other.is_forwarding()
-        && matches!(finding, Finding::Protection { .. })
     {
         return true;
     }
     let mut named = aliases.named_targets.iter().filter_map(|path| public_path(path, mapping));
     !named.any(|path| cx.http.router.find_from(reading.head, &path, &cx.origin.client) == index)
+}
+
+/// Whether `finding` is a protection, and the request's route is open to all paths of its backend.
+/// Such a route names no path on purpose.
+fn defeats_protection(cx: &HeadersContext<'_>, finding: &Finding<'_>) -> bool {
+    cx.route.aliases.opens_backend && matches!(finding, Finding::Protection { .. })
 }
 
 /// Whether the route at `index` sends `reading` through `mapping` to a backend of the request's route.

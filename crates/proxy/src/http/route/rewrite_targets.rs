@@ -1,0 +1,125 @@
+//! The backend paths that a route's `rewrite` can produce.
+//!
+//! A template cannot be inverted like a prefix replacement. The route's conditions are therefore
+//! compiled a second time, with these backend paths in place of its public paths.
+
+use tidegate_http::rewriting::rewrite::{CAPTURE_MARK, Rewrite};
+use tidegate_http::route::{Alternatives, Router};
+
+use crate::http::rule::matches::match_plans;
+use crate::plan::http_plan::{PathMatch, RouteMatch, RoutePlan};
+
+/// Matches the requests that a backend could have received through one route's `rewrite`.
+pub(in crate::http) struct RewriteTargets {
+    /// The index of the route.
+    pub(in crate::http) index: usize,
+    pub(in crate::http) router: Router,
+    pub(in crate::http) alternatives: Alternatives,
+}
+
+impl RewriteTargets {
+    /// Combines the backend `paths` with the other conditions of the route of `plan`. Returns `None`
+    /// if there are no paths, or if they are not valid patterns.
+    pub(super) fn new(index: usize, plan: &RoutePlan, paths: Vec<PathMatch>) -> Option<Self> {
+        if paths.is_empty() {
+            return None;
+        }
+        let matches = RouteMatch { paths, ..plan.matches.clone() };
+        let plans = match_plans(&matches, plan.options.path_matching).ok()?;
+        let plans = Vec::from_iter(plans.into_iter().map(|plan| (index, plan)));
+        let router = Router::from_indexed(plans.iter().cloned()).ok()?;
+        Some(RewriteTargets { index, router, alternatives: Alternatives::new(&plans, true) })
+    }
+}
+
+/// The backend paths into which `rewrite` turns the paths that match `pattern`. Returns `None` if the
+/// template writes a query, which then selects the resource, or uses `{path}` with a regex.
+pub(super) fn target_pattern(rewrite: &Rewrite, pattern: &PathMatch) -> Option<PathMatch> {
+    // Group 0 stands for the part of the path that the pattern does not spell out.
+    let path = match pattern {
+        PathMatch::Exact(path) => path.clone(),
+        PathMatch::Prefix(path) => format!("{}/{CAPTURE_MARK}0", path.trim_end_matches('/')),
+        PathMatch::Regex(_) => format!("/{CAPTURE_MARK}0"),
+    };
+    let target = rewrite.with_marked_captures(&path).filter(|target| target.query.is_none())?;
+    let mut pieces = target.path.split(CAPTURE_MARK);
+    let start = pieces.next()?;
+    let mut groups = Vec::new();
+    for piece in pieces {
+        let (number, literal) = piece.split_at_checked(1)?;
+        let group = match pattern {
+            PathMatch::Regex(text) => group_source(text, number.parse().ok()?)?,
+            PathMatch::Exact(_) | PathMatch::Prefix(_) => "(.*)",
+        };
+        groups.push((group, literal));
+    }
+    Some(match groups[..] {
+        [] => PathMatch::Exact(start.to_owned()),
+        [("(.*)" | "(.+)", "")] if start.ends_with('/') => PathMatch::Prefix(start.to_owned()),
+        _ => PathMatch::Regex(join(start, &groups)),
+    })
+}
+
+/// Whether the paths of a [`target_pattern`] have a fixed start other than `/`.
+pub(super) fn has_fixed_start(target: &PathMatch) -> bool {
+    match target {
+        PathMatch::Exact(path) | PathMatch::Prefix(path) => path != "/",
+        PathMatch::Regex(text) => !text.trim_start_matches(['^', '/']).starts_with('('),
+    }
+}
+
+/// The regex for the literal `start`, followed by each group and the literal after it.
+fn join(start: &str, groups: &[(&str, &str)]) -> String {
+    let mut regex = format!("^{}", escape(start));
+    for (group, literal) in groups {
+        // A rewrite merges repeated slashes.
+        if group.starts_with("(/") && regex.ends_with('/') {
+            regex.pop();
+        }
+        regex.push_str(group);
+        regex.push_str(&escape(literal));
+    }
+    regex + "$"
+}
+
+fn escape(literal: &str) -> String {
+    let mut escaped = String::new();
+    for character in literal.chars() {
+        if r"\.+*?()|[]{}^$".contains(character) {
+            escaped.push('\\');
+        }
+        escaped.push(character);
+    }
+    escaped
+}
+
+/// The text of capture group `number` of `regex`, with its parentheses and any `?` after them.
+fn group_source(regex: &str, number: usize) -> Option<&str> {
+    let (mut count, mut is_in_class) = (0, false);
+    // The start of each unclosed group, and whether it is the wanted one.
+    let mut open = Vec::new();
+    let mut bytes = regex.bytes().enumerate();
+    while let Some((offset, byte)) = bytes.next() {
+        match byte {
+            b'\\' => _ = bytes.next(),
+            b'[' => is_in_class = true,
+            b']' => is_in_class = false,
+            b'(' if !is_in_class => {
+                let rest = &regex[offset + 1..];
+                let captures =
+                    !rest.starts_with('?') || rest.starts_with("?<") || rest.starts_with("?P<");
+                count += usize::from(captures);
+                open.push((offset, captures && count == number));
+            }
+            b')' if !is_in_class => {
+                let (start, is_wanted) = open.pop()?;
+                if is_wanted {
+                    let is_optional = regex[offset + 1..].starts_with('?');
+                    return Some(&regex[start..=offset + usize::from(is_optional)]);
+                }
+            }
+            _ => {}
+        }
+    }
+    None
+}
