@@ -39,6 +39,8 @@ fn assert_golden(name: &str, actual: &str) {
 
 #[test]
 fn config_show_is_unchanged() {
+    // The padding before a comment depends on the length of the temporary path.
+    let padding = regex::Regex::new(r"(\S) +# ").unwrap();
     for name in INPUTS {
         let text = fs::read_to_string(golden(&format!("{name}.yaml"))).unwrap();
         let dir = tempfile::tempdir().unwrap();
@@ -49,8 +51,6 @@ fn config_show_is_unchanged() {
         });
         let shown = format!("{full}--- changed\n{changed}");
         let shown = shown.replace(plan.written.dir().to_str().unwrap(), "DIR");
-        // The padding before a comment depends on the length of the temporary path.
-        let padding = regex::Regex::new(r"(\S) +# ").unwrap();
         assert_golden(&format!("{name}.shown"), &padding.replace_all(&shown, "$1 # "));
     }
 }

@@ -105,6 +105,7 @@ impl Parser {
         }
     }
 
+    #[expect(clippy::result_large_err, reason = "the valid result is as large")]
     pub(super) fn finish(self, version: Version, marks: MarkSet) -> Result<ValidFile, InvalidFile> {
         let Parser { header, header_line, mut entries, values, mut errors } = self;
         let claim_names: String = match header {

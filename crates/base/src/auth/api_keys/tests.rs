@@ -9,6 +9,7 @@ fn file(template: &str) -> String {
     })
 }
 
+#[expect(clippy::result_large_err, reason = "mirrors `ApiKeys::read`")]
 fn read(bytes: &[u8]) -> Result<ApiKeys, InvalidFile> {
     ApiKeys::read(bytes, bytes.len() as u64).unwrap()
 }

@@ -153,7 +153,7 @@ impl Subrequest<'_> {
                     let is_new =
                         |field: &Field<'_>| !client_headers.iter().any(|known| known == *field);
                     let added = Vec::from_iter(later.iter().filter(is_new));
-                    client_headers.add_all(added.into_iter());
+                    client_headers.add_all(added);
                 }
                 denial @ Decision::Deny(_) => return Ok(denial),
             }

@@ -134,9 +134,9 @@ async fn lasting_errors_of_one_client_move_it() {
 async fn for_each_waiting_rule(play: impl AsyncFn(usize, &str, bool)) {
     for node_count in [1, 3] {
         tokio::join!(
-            play(node_count, COOKIE, false),
-            play(node_count, HASH, false),
-            play(node_count, "protocol: tcp, connect_timeout: 300ms", true),
+            Box::pin(play(node_count, COOKIE, false)),
+            Box::pin(play(node_count, HASH, false)),
+            Box::pin(play(node_count, "protocol: tcp, connect_timeout: 300ms", true)),
         );
     }
 }
