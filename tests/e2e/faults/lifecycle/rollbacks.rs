@@ -32,7 +32,7 @@ pub(in crate::faults) fn publish(operator: &Operator<'_>, line: &str, version: u
 pub(in crate::faults) fn roll_back(operator: &Operator<'_>) -> bool {
     let target = operator.bed.history.lock().lifecycle.revisions.iter().nth_back(1).copied();
     let Some((revision, version)) = target else { return false };
-    let line = format!("config rollback {revision}");
+    let line = format!("config rollback {revision} --restore-files");
     operator.write(Register::Rules, || (version, publish(operator, &line, version)))
 }
 

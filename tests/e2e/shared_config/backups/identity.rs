@@ -204,7 +204,7 @@ fn previous_release_joins_as_a_new_host_but_not_as_a_former_member() {
     assert_restored(new);
     former.start();
     wait_for_conflict(lb1, REJECTS_FORMER_MEMBER);
-    wait_for_conflict(new, "10.0.0.2:9090 has the state of another cluster");
+    wait_for_conflict(new, REJECTS_FORMER_MEMBER);
 
     // The identity persists across a rollback and the next upgrade.
     for binary in [Some(previous_release()), None] {
