@@ -73,20 +73,21 @@ async fn protected_route_to_the_root_leaves_the_paths_of_other_routes_open() {
     site.assert_statuses(2, &cases.map(|request| (request, 200))).await;
 }
 
-/// `check` compares addresses, so it misses backends that have only their name in common.
+/// `check` rejects these routes unless they allow ambiguous requests, so `explain` shows the finding.
 #[tokio::test(flavor = "multi_thread")]
-async fn open_route_to_the_root_of_a_protected_backend_is_rejected_at_run_time() {
+async fn request_through_an_open_route_to_a_protected_root_is_ambiguous() {
     for protected in [
         "match: { path_prefix: /tool }, strip_prefix: /tool",
         "match: { path_regex: '^/tool/(.*)' }, rewrite: '/{1}'",
     ] {
         let site = Site::start(&format!(
-            "routes: [{{ {protected}, PRIVATE, backends: [{{ name: app, address: 'SELF:1' }}] }}, \
-             {{ match: {{ path_prefix: /hooks }}, strip_prefix: /hooks, \
-               backends: [{{ name: app, address: 'SELF:2' }}] }}]"
+            "routes: [{{ name: tool, {protected}, PRIVATE, APP }}, \
+             {{ match: {{ path_prefix: /hooks }}, strip_prefix: /hooks, APP, \
+               http: {{ reject_ambiguous: false }} }}]"
         ))
         .await;
-        site.assert_statuses(2, &[("GET /hooks/users", 400)]).await;
+        let notes = site.notes("/hooks/users", &[]).await;
+        assert!(notes.contains("`tool`, whose `access` it would bypass"), "{notes}");
     }
 }
 
@@ -147,7 +148,7 @@ async fn public_target_of_a_protected_rewrite_stays_open() {
 async fn route_publishes_the_protected_paths_that_it_names() {
     let site = Site::start(
         "routes: [{ name: rest, PRIVATE, APP }, \
-         { match: { path_prefix: /static/drafts }, access: { deny: [127.0.0.2] }, APP }, \
+         { match: { path_prefix: /static/drafts }, access: { allow: [127.0.0.0/8], deny: [127.0.0.2] }, APP }, \
          { match: { path: /health }, rewrite: /admin/health, access: { allow: [0.0.0.0/0, '::/0'] }, APP }, \
          { match: { path: /welcome }, strip_prefix: /welcome, access: { allow: [0.0.0.0/0, '::/0'] }, APP }, \
          { match: { path_prefix: /assets }, strip_prefix: /assets, rewrite_prefix: /static, \
@@ -227,7 +228,11 @@ fn assert_open_route_is_an_error(protected: &str) {
     ] {
         let route =
             |access| format!("{rewrite}, backends: ['127.0.0.1:81'], access: {{ {access} }}");
-        for access in ["allow: [0.0.0.0/0, '::/0']", "allow: [0.0.0.0/0]", "deny: [192.0.2.1]"] {
+        for access in [
+            "allow: [0.0.0.0/0, '::/0']",
+            "allow: [0.0.0.0/0]",
+            "allow: [0.0.0.0/0, '::/0'], deny: [192.0.2.1]",
+        ] {
             let route = route(access);
             let error = check(&route).unwrap_err();
             assert!(error.contains("every path of the backend"), "{error}");
