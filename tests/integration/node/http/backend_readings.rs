@@ -245,7 +245,8 @@ fn assert_open_route_is_an_error(protected: &str) {
     }
     if protected.contains("/tool") {
         let reads = protected.replace("match: {", "match: { method: GET,");
-        assert_eq!(check(&format!("{reads}, backends: ['127.0.0.1:81']")), Ok(()));
+        let public = "access: { allow: [0.0.0.0/0, '::/0'] }";
+        assert_eq!(check(&format!("{reads}, {public}, backends: ['127.0.0.1:81']")), Ok(()));
     }
 }
 
