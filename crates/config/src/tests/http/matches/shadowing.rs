@@ -275,8 +275,9 @@ fn routes_that_expose_nothing_need_no_exception() {
         "match: { host: old.test }, redirect: 'https://a.test/'",
         "match: { path: /a/b }, upstream: app, access: { deny: [0.0.0.0/0, '::/0'] }",
     ] {
-        let routes =
-            format!("{{ match: {{ path_prefix: /a }}, {LOGIN}, upstream: app }}, {{ {winner} }}");
+        let routes = format!(
+            "{{ match: {{ path_prefix: /a }}, {LOGIN}, upstream: app }}, {{ name: b, {winner} }}"
+        );
         assert_eq!(lost_barriers(&routes), [""; 0], "{winner}");
     }
 }
