@@ -60,7 +60,8 @@ mod tests {
                 ("", &*format!("{login} respond: 200"), true),
                 ("", "access: { allow: [192.0.2.1] }, respond: 200", true),
                 ("", "respond: 403", true),
-                ("", "respond: 404", false),
+                ("", "respond: 404", true),
+                ("", "respond: 410", false),
                 (login, "respond: 200", false),
                 (login, "auth: { enabled: false }, respond: 200", false),
             ] {
