@@ -88,9 +88,13 @@ fn rotation_starts_with_an_export_of_the_secret() {
     let Some(_permit) = acquire_permit(&[]) else { return };
     let nodes = start_pair();
     let export = "keys export --output cluster.keys";
-    for node in &nodes {
+    for (index, node) in nodes.iter().enumerate() {
         let error = admin(&nodes[0], "keys rotate").unwrap_err();
-        assert!(error.contains(&format!("{} derives its key from a secret", node.name)), "{error}");
+        // Nodes are checked in the order of their random IDs.
+        let is_named = |node: &UpgradableNode| {
+            error.contains(&format!("{} derives its key from a secret", node.name))
+        };
+        assert!(nodes[index..].iter().any(is_named), "{error}");
         assert!(error.contains("no key was changed") && error.contains("keys export"), "{error}");
 
         let error = cli(&node.path(""), "", export).unwrap_err();
