@@ -86,8 +86,12 @@ fn aliases_of(protected: &Route, routes: &[Route], mappings: &[Option<Mapping<'_
     (0..routes.len()).filter(is_alias).collect()
 }
 
-fn destination(route: &Route) -> [&Value; 2] {
-    [&route.settings["upstream"], &route.settings["request_headers"]["set"]["Host"]]
+/// The upstream of `route`, and the `Host` that it sets. Like `RoutePlan::backend_host`, this ignores a
+/// value that only repeats the client's host name.
+fn destination(route: &Route) -> (&Value, Option<&str>) {
+    let host = route.settings["request_headers"]["set"]["Host"].as_str();
+    let host = host.filter(|host| host.split(':').next() != Some("{host}"));
+    (&route.settings["upstream"], host)
 }
 
 /// Whether `route` gets every request for `path`.
