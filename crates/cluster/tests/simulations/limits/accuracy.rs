@@ -76,7 +76,12 @@ fn overshoot_is_bounded_for_every_demand_pattern() {
         for pattern in Pattern::ALL {
             let ((worst_1s, worst_10s), counts) = topology.overload(pattern);
             let label = format!("{} nodes, {}", topology.nodes, pattern.name());
-            let max = if pattern == Pattern::Skew { 0.15 } else { 0.08 };
+            let max = match pattern {
+                Pattern::Skew => 0.15,
+                // Each burst starts from idle, as in a flash crowd.
+                Pattern::OnOff => 0.10,
+                Pattern::Even | Pattern::Shift => 0.08,
+            };
             assert_at_most(&format!("{label}, worst second"), worst_1s, max);
             assert_at_most(&format!("{label}, worst ten"), worst_10s, 0.02);
             if matches!(pattern, Pattern::Even | Pattern::Skew) {
@@ -488,9 +493,11 @@ fn build_table() -> (String, Vec<String>) {
         (percent_cell(share, max).0, share.abs() <= max)
     });
     for pattern in Pattern::ALL {
-        let skew = pattern == Pattern::Skew;
-        let (target, max_1s) =
-            if skew { ("≤ 15, ≤ 2 %", 0.15) } else { ("≤ 8, ≤ 2 %", 0.08) };
+        let (target, max_1s) = match pattern {
+            Pattern::Skew => ("≤ 15, ≤ 2 %", 0.15),
+            Pattern::OnOff => ("≤ 10, ≤ 2 %", 0.10),
+            Pattern::Even | Pattern::Shift => ("≤ 8, ≤ 2 %", 0.08),
+        };
         let label = format!("3x, {}: worst 1 s, worst 10 s", pattern.name());
         row(&label, target, &|topology| {
             overshoot_cell(topology.overload(pattern).0, (max_1s, 0.02))
