@@ -1055,3 +1055,20 @@ fn overdue_crl_of_a_removed_or_expired_ca_is_only_a_warning() {
         assert!(!lapses.iter().any(|lapse| lapse.is_lockout(now_ms)), "{ca}");
     }
 }
+
+#[test]
+fn deny_rules_alone_are_no_exception_to_an_allow_list() {
+    let dir = Dir::new();
+    let keys = |own: &str| {
+        format!(
+            "protocol: http\ntls: {{ {TLS}, client_ca: ca.crt }}\nroutes: [\
+             {{ match: {{ path_prefix: /a }}, backends: ['b:1'], authorization: {{ rules: [{{ identity: ann, action: allow }}] }} }}, \
+             {{ match: {{ path_prefix: /a/b }}, backends: ['b:1'], authorization: {{ {own} }} }}]"
+        )
+    };
+    let deny = "rules: [{ identity: eve, action: deny }]";
+    let errors = dir.errors(&keys(deny));
+    assert!(errors[0].contains("bypasses the `authorization`"), "{errors:?}");
+    dir.load_rule(&keys(&format!("default: allow, {deny}")));
+    dir.load_rule(&keys("rules: [{ identity: bob, action: allow }]"));
+}

@@ -40,19 +40,15 @@ pub(super) const ACCESS: Barrier = Barrier {
 pub(super) const DENY_LIST: Barrier = Barrier { stated_by: &["access", "match.client"], ..ACCESS };
 /// A fixed 401, 403 or 404 acts like an access list that denies every client.
 pub(super) const DENIAL: Barrier = Barrier { name: "`respond`", ..ACCESS };
+/// Deny rules alone admit all other clients, so they do not decide about them.
+pub(super) const AUTHORIZATION: Barrier = Barrier {
+    name: "`authorization`",
+    key: "authorization",
+    stated_by: &["authorization.default"],
+    opt_out: "if these requests are public, write `authorization: { default: allow }`",
+};
 
-const BARRIERS: [Barrier; 5] = [
-    AUTH,
-    CLAIMS,
-    ACCESS,
-    Barrier {
-        name: "`authorization`",
-        key: "authorization",
-        stated_by: &["authorization"],
-        opt_out: "if these requests are public, write `authorization: { default: allow }`",
-    },
-    DENIAL,
-];
+const BARRIERS: [Barrier; 5] = [AUTH, CLAIMS, ACCESS, AUTHORIZATION, DENIAL];
 
 impl Barrier {
     /// Adapts an authentication barrier of `protected` to the authentication that `winner` has.
@@ -92,7 +88,11 @@ pub(super) fn find_barrier(name: &str, route: &RoutePlan) -> Option<Barrier> {
 }
 
 pub(super) fn is_denial(route: &RoutePlan) -> bool {
-    matches!(route.action, RouteAction::Respond { status: 401 | 403 | 404, .. })
+    match route.action {
+        RouteAction::Respond { status: 401 | 403, .. } => true,
+        RouteAction::Respond { status: 404, .. } => !is_for_public_files(route),
+        _ => false,
+    }
 }
 
 /// Whether `access` admits every client that it does not name.
@@ -105,6 +105,17 @@ pub(super) fn exposes_nothing(route: &RoutePlan) -> bool {
     let access = &route.access;
     let denies_everyone = !access.has_geo() && access.boundaries().all(|ip| !access.allows(ip));
     denies_everyone || !matches!(route.action, RouteAction::Forward(_))
+}
+
+/// Whether a route matches only files that browsers and crawlers request from every site.
+fn is_for_public_files(route: &RoutePlan) -> bool {
+    let is_public = |path: &PathMatch| match path {
+        PathMatch::Exact(path) | PathMatch::Prefix(path) => {
+            ["/favicon.ico", "/robots.txt", "/sitemap.xml"].contains(&path.as_str())
+        }
+        PathMatch::Regex(_) => false,
+    };
+    !route.matches.paths.is_empty() && route.matches.paths.iter().all(is_public)
 }
 
 /// Whether both routes accept tokens, and `protected` requires a claim that `winner` does not.

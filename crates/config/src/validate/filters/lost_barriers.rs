@@ -4,12 +4,13 @@
 use std::collections::{BTreeMap, HashSet};
 
 use tidegate_http::route::{Bypass, Exceptions, MatchPlan, PathPattern, takeovers};
+use tidegate_limits::Permission;
 use tidegate_proxy::http::Protections;
 use tidegate_proxy::plan::http_plan::{ClosedOverlaps, HttpPlan, PathMatch, RoutePlan};
 
 use super::barriers::{
-    ACCESS, Barrier, CLAIMS, DENIAL, DENY_LIST, exposes_nothing, find_barrier, is_denial,
-    is_open_by_default,
+    ACCESS, AUTHORIZATION, Barrier, CLAIMS, DENIAL, DENY_LIST, exposes_nothing, find_barrier,
+    is_denial, is_open_by_default,
 };
 use super::site_overlaps::{SiteRoutes, describe_paths};
 use super::{Diagnostics, RouteRecord};
@@ -159,7 +160,10 @@ impl Barriers<'_> {
         let levels = [Some(self.route_indexes[winner]), self.deciding_parent(winner, protected)];
         levels.into_iter().flatten().any(|route| {
             let path = &self.records[route].path;
-            barrier.stated_by.iter().any(|key| self.positions.has(&format!("{path}.{key}")))
+            let authorization = self.http.routes[route].authorization.as_ref();
+            let has_allow_list = authorization.is_some_and(|plan| plan.default == Permission::Deny);
+            (*barrier == AUTHORIZATION && has_allow_list)
+                || barrier.stated_by.iter().any(|key| self.positions.has(&format!("{path}.{key}")))
         })
     }
 

@@ -327,3 +327,17 @@ fn hints_name_a_route_that_removes_the_error() {
         assert_eq!(lost_barriers(&fixed.replace("backends: ['b:1']", "upstream: app")), [""; 0]);
     }
 }
+
+#[test]
+fn fixed_404_for_a_public_file_hides_nothing() {
+    for (path, count) in [("/favicon.ico", 0), ("/.env", 1)] {
+        let routes = format!(
+            "routes: [{{ match: {{ path: {path} }}, respond: 404 }}, {{ match: {{ host: a.test }}, backends: ['b:1'] }}]"
+        );
+        assert_eq!(
+            stored(&http_rule(&routes)).plan.written.unsafe_settings().len(),
+            count,
+            "{path}"
+        );
+    }
+}
