@@ -41,18 +41,14 @@ async fn limit_keys_and_redacted_headers_are_credentials() {
     let limit = "{ key: [\"header:User-Agent\", \"header:X-Team\"], limit: 100, window: 1m }";
     let route =
         |keys| format!("routes: [{{ match: {{ path_prefix: / }}, backends: [ORIGIN], {keys} }}]");
+    let token_route = "routes: [{ match: { path: /other }, backends: [ORIGIN], \
+                       auth: { jwt: { issuer: 'https://127.0.0.1:1', audience: a, header: X-Team } } }]";
     for (keys, top_level) in [
         (format!("rate_limit: {limit}"), ""),
         (route(format!("rate_limit: {limit}")), ""),
         (format!("shared_limits: {{ a: {limit} }}, {}", route("use_limits: [a]".into())), ""),
         (String::new(), "access_log: { redact_headers: [X-Team] }"),
-        (
-            route(
-                "auth: { jwt: { issuer: 'https://127.0.0.1:1', audience: a, header: X-Team } }"
-                    .into(),
-            ),
-            "",
-        ),
+        (token_route.to_owned(), ""),
     ] {
         let site =
             Site::start_with(&format!("cache: {{ default_ttl: 10m }}, {keys}"), top_level).await;
