@@ -91,9 +91,8 @@ stage_quickstart() (
     "$optimized_binary" check
     "$optimized_binary" demo >guide &
     trap 'kill $!' EXIT
-    # The dashboard URL is the only line that ends with a slash.
-    timeout 30 bash -c 'until grep -q "/$" guide; do sleep 0.1; done'
-    curl --fail --silent --show-error --output dashboard "$(grep -o 'http://.*/$' guide)"
+    timeout 30 bash -c 'until grep -q "/#sign-in=" guide; do sleep 0.1; done'
+    curl --fail --silent --show-error --output dashboard "$(grep -o 'http://.*/#sign-in=.*' guide)"
     grep -q '<title>' dashboard
     trap - EXIT
     kill $!
