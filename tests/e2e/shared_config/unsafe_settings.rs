@@ -20,7 +20,7 @@ fn is_served(node: &Member, path: &str) -> bool {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "release: needs root and the previous release"]
 fn unsafe_revision_blocks_an_upgrade_but_boots_with_the_overlap_closed() {
     let requirements = [&REQUIREMENTS[..], &[Requirement::EarlierReleases]].concat();
     let Some(_permit) = acquire_permit(&requirements) else { return };
