@@ -8,8 +8,9 @@ use hickory_resolver::config::{
     ConnectionConfig, NameServerConfig, ResolveHosts, ResolverConfig, ResolverOpts,
 };
 use hickory_resolver::lookup::Lookup;
-use hickory_resolver::net::NetError;
 use hickory_resolver::net::runtime::TokioRuntimeProvider;
+use hickory_resolver::net::{DnsError, NetError};
+use hickory_resolver::proto::op::ResponseCode;
 use hickory_resolver::proto::rr::{Name, RecordType};
 use parking_lot::Mutex;
 
@@ -34,7 +35,7 @@ impl DnsClient {
         settings: &Settings,
         cache: bool,
     ) -> Result<Self, NetError> {
-        let current = Mutex::new(Arc::new(build_resolver(server, settings, cache)?));
+        let current = Mutex::new(Arc::new(build_resolver(server, settings, cache, Edns::On)?));
         Ok(DnsClient { server, cache, current })
     }
 
@@ -53,11 +54,16 @@ impl DnsClient {
         let pooled = Arc::clone(&self.current.lock());
         // The hickory future is large and lookups are rare, so box it.
         let result = Box::pin(pooled.resolver.lookup(name.clone(), record_type)).await;
+        // A server that does not implement EDNS returns FORMERR (RFC 6891, section 7).
+        if matches!(result, Err(NetError::Dns(DnsError::ResponseCode(ResponseCode::FormErr)))) {
+            let plain = build_resolver(self.server, settings, false, Edns::Off)?;
+            return Box::pin(plain.resolver.lookup(name.clone(), record_type)).await;
+        }
         if matches!(result, Err(NetError::Timeout)) && pooled.has_used_tcp.load(Ordering::Relaxed) {
             let mut current = self.current.lock();
             // A concurrent query may have replaced the resolver already.
             if Arc::ptr_eq(&current, &pooled) {
-                *current = Arc::new(build_resolver(self.server, settings, self.cache)?);
+                *current = Arc::new(build_resolver(self.server, settings, self.cache, Edns::On)?);
             }
         }
         result
@@ -71,11 +77,20 @@ struct PooledResolver {
     has_used_tcp: Arc<AtomicBool>,
 }
 
+/// Whether queries use EDNS. Without it, Consul returns three random addresses of a service, and does
+/// not mark the response as truncated.
+#[derive(Clone, Copy, PartialEq)]
+enum Edns {
+    On,
+    Off,
+}
+
 /// Builds a resolver for one `server`, without retries or `/etc/hosts` lookups.
 fn build_resolver(
     server: SocketAddr,
     settings: &Settings,
     cache: bool,
+    edns: Edns,
 ) -> Result<PooledResolver, NetError> {
     let connections = [ConnectionConfig::udp(), ConnectionConfig::tcp()];
     let connections = connections.into_iter().skip(usize::from(settings.tcp_only));
@@ -96,7 +111,7 @@ fn build_resolver(
     options.timeout = settings.timeout;
     // `NameServers::query` handles retries.
     options.attempts = 0;
-    options.edns0 = settings.edns;
+    options.edns0 = edns == Edns::On;
     options.use_hosts_file = ResolveHosts::Never;
     options.positive_max_ttl = Some(MAX_POSITIVE_TTL);
     options.negative_max_ttl = Some(MAX_NEGATIVE_TTL);

@@ -189,7 +189,6 @@ impl Resolver {
         let settings = Settings {
             servers: vec![addr],
             no_server_configured: false,
-            edns: true,
             timeout: Duration::from_secs(1),
             ..Settings::parse(b"search .", None, addr.port())
         };

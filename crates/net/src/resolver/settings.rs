@@ -22,7 +22,6 @@ pub(super) struct Settings {
     pub(super) attempts: usize,
     pub(super) rotate: bool,
     pub(super) tcp_only: bool,
-    pub(super) edns: bool,
     pub(super) no_ipv6: bool,
     /// Never query a single-label name without a search domain.
     pub(super) no_tld_query: bool,
@@ -58,7 +57,6 @@ impl Settings {
             attempts: config.attempts.clamp(1, 5) as usize,
             rotate: config.rotate,
             tcp_only: config.use_vc,
-            edns: config.edns0,
             no_ipv6: config.no_aaaa,
             no_tld_query: config.no_tld_query,
         }

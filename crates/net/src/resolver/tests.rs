@@ -26,6 +26,8 @@ enum Reply {
         data: Box<RData>,
     },
     Timeout,
+    /// The first reply to a query with EDNS, and the second to any other.
+    ByEdns(Box<[Reply; 2]>),
 }
 
 const SERVFAIL: Reply = Reply::Code(ResponseCode::ServFail);
@@ -70,7 +72,11 @@ impl MockNameServer {
         let mut response = Message::new(query.metadata.id, MessageType::Response, OpCode::Query);
         response.metadata.recursion_available = true;
         let no_such_name = Reply::Code(ResponseCode::NXDomain);
-        match zone.replies.get(&(name, question.query_type())).unwrap_or(&no_such_name) {
+        let mut reply = zone.replies.get(&(name, question.query_type())).unwrap_or(&no_such_name);
+        if let Reply::ByEdns(replies) = reply {
+            reply = &replies[usize::from(query.edns.is_none())];
+        }
+        match reply {
             Reply::Addresses(addresses) if !tcp && addresses.len() > zone.max_udp_addresses => {
                 response.metadata.truncation = true;
             }
@@ -99,7 +105,7 @@ impl MockNameServer {
                     RData::clone(data),
                 ));
             }
-            Reply::Timeout => return None,
+            Reply::Timeout | Reply::ByEdns(_) => return None,
         }
         response.add_query(question);
         Some(response.to_bytes().unwrap())
@@ -341,6 +347,20 @@ async fn closed_port_fails_over_immediately() {
     let fixture = Fixture::new(port, resolv_conf);
     let found = tokio::time::timeout(Duration::from_secs(10), fixture.addresses("app.test")).await;
     assert_eq!(found.unwrap(), ["10.0.0.1"]);
+}
+
+#[tokio::test]
+async fn queries_use_edns_unless_the_server_rejects_it() {
+    let (port, [server]) = start_name_servers();
+    let all = Reply::Addresses(&["10.0.0.1", "10.0.0.2"]);
+    let consul = [all.clone(), Reply::Addresses(&["10.0.0.1"])];
+    server.set_replies("consul.test", Reply::ByEdns(consul.into()), NO_DATA);
+    let old = [Reply::Code(ResponseCode::FormErr), all];
+    server.set_replies("old.test", Reply::ByEdns(old.into()), NO_DATA);
+    let fixture = Fixture::new(port, "nameserver 127.0.0.1");
+    for name in ["consul.test", "old.test"] {
+        assert_eq!(fixture.addresses(name).await, ["10.0.0.1", "10.0.0.2"], "{name}");
+    }
 }
 
 #[tokio::test]
