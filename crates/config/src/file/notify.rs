@@ -8,7 +8,7 @@ section! {
     /// An item of `notify:`.
     struct Webhook {
         url: Option<String> => required(Kind::Secret(secret_url));
-        format: WebhookFormat = WebhookFormat::Json => optional(WebhookFormat::KIND);
+        format: Option<WebhookFormat> => optional(WebhookFormat::KIND);
         after: Scalar<Duration> = seconds(10) => optional(DURATION);
         cluster_name: Option<String> => optional(NAME);
         secret_file: Option<PathBuf> => guard(PATH, "messages are not signed");
@@ -16,7 +16,7 @@ section! {
     }
 }
 
-keywords! { enum WebhookFormat { Json = "json", Slack = "slack" } }
+keywords! { enum WebhookFormat { Json = "json", Slack = "slack", Teams = "teams" } }
 
 /// Checks a URL without quoting it in the error.
 fn secret_url(text: &str) -> Result<(), Problem> {

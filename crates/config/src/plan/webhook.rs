@@ -36,6 +36,8 @@ pub enum MessageFormat {
     Json,
     /// A message for an incoming webhook of Slack.
     Slack,
+    /// An Adaptive Card for a workflow of Microsoft Teams.
+    Teams,
 }
 
 /// The contents of a webhook's `secret_file`.

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::effective::{ShowOptions, show};
+use crate::plan::webhook::MessageFormat::{Json, Slack, Teams};
 
 #[test]
 fn url_appears_in_no_output() {
@@ -12,7 +13,7 @@ fn url_appears_in_no_output() {
     for (items, expected) in [
         ("a.test/private", "not a valid URL"),
         ("'http://a.test/private x'", "not a valid URL"),
-        ("{ format: 'http://a.test/private' }", "json or slack"),
+        ("{ format: 'http://a.test/private' }", "json or slack or teams"),
         ("{ 'http://a.test/private': slack }", "unknown key"),
         ("'http://a.test/private', 'http://a.test:80/private'", "the same URL"),
     ] {
@@ -36,4 +37,19 @@ fn secret_file_is_decoded_and_reloaded() {
     write("YmJi".repeat(7));
     let (kept, errors) = plan.reload_material();
     assert_eq!((key(&kept), errors.len()), (key(&plan), 1));
+}
+
+#[test]
+fn format_defaults_to_the_one_that_the_receiver_displays() {
+    for (item, expected) in [
+        ("'https://a.1.environment.api.powerplatform.com/workflows/1'", Teams),
+        ("'https://PROD-1.westus.logic.azure.com:443/workflows/1'", Teams),
+        ("{ url: 'https://prod-1.westus.logic.azure.com/workflows/1', format: json }", Json),
+        ("'https://hooks.slack.com/services/1'", Slack),
+        ("{ url: 'http://a.test/', format: teams }", Teams),
+        ("'http://a.test/.logic.azure.com'", Json),
+    ] {
+        let plan = load_valid(&format!("{}notify: [{item}]", rule(""))).plan;
+        assert_eq!(plan.webhooks().next().unwrap().format, expected, "{item}");
+    }
 }

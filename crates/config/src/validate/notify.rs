@@ -10,6 +10,10 @@ use crate::scalars::url::Url;
 
 /// Maximum number of webhooks in the node's file, and in the shared rules.
 const MAX_WEBHOOKS: usize = 8;
+const SLACK_ORIGIN: &str = "https://hooks.slack.com";
+/// The ends of the hosts in the webhook URLs that Teams has created.
+const TEAMS_HOSTS: [&str; 3] =
+    [".api.powerplatform.com", ".logic.azure.com", ".webhook.office.com"];
 
 /// The valid webhooks by origin.
 #[derive(Default)]
@@ -66,15 +70,18 @@ fn add(
 
 fn plan(section: &Webhook, field: &str, diagnostics: &mut Diagnostics<'_>) -> Option<WebhookPlan> {
     let url = Url::parse(section.url.as_deref()?.trim()).ok()?;
+    let origin = url.origin();
     let format = match section.format {
-        WebhookFormat::Json => MessageFormat::Json,
-        WebhookFormat::Slack => MessageFormat::Slack,
+        None => default_format(&origin),
+        Some(WebhookFormat::Json) => MessageFormat::Json,
+        Some(WebhookFormat::Slack) => MessageFormat::Slack,
+        Some(WebhookFormat::Teams) => MessageFormat::Teams,
     };
-    if format == MessageFormat::Json && url.host == "hooks.slack.com" {
+    if format == MessageFormat::Json && origin == SLACK_ORIGIN {
         diagnostics.warn(
             field,
             "Slack rejects messages in the `json` format",
-            "add `format: slack`",
+            "write `format: slack`",
         );
     }
     let mut webhook = WebhookPlan {
@@ -103,4 +110,15 @@ fn plan(section: &Webhook, field: &str, diagnostics: &mut Diagnostics<'_>) -> Op
         webhook.tls = Some(originate::plan(&tls, &tls_field, diagnostics)?);
     }
     Some(webhook)
+}
+
+/// The format that the receiver at `origin` displays. Teams accepts any JSON, and shows only cards.
+fn default_format(origin: &str) -> MessageFormat {
+    if origin == SLACK_ORIGIN {
+        MessageFormat::Slack
+    } else if TEAMS_HOSTS.iter().any(|end| origin.ends_with(end)) {
+        MessageFormat::Teams
+    } else {
+        MessageFormat::Json
+    }
 }

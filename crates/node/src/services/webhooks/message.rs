@@ -97,6 +97,7 @@ impl Message {
                 "unfurl_links": false,
                 "unfurl_media": false,
             }),
+            MessageFormat::Teams => teams_card(&self.text(self.alerts.len(), cluster)),
         }
     }
 
@@ -153,4 +154,23 @@ fn line(event: EventType, alert: &Alert) -> String {
 /// Slack uses angle brackets for mentions and links.
 fn slack_escape(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
+}
+
+/// Builds a message with one Adaptive Card. A `TextRun` shows its text as it is, whereas a `TextBlock`
+/// would interpret Markdown.
+fn teams_card(text: &str) -> Value {
+    let paragraph = |line: &str| json!({ "type": "RichTextBlock", "inlines": [{ "type": "TextRun", "text": line }] });
+    json!({
+        "type": "message",
+        "attachments": [{
+            "contentType": "application/vnd.microsoft.card.adaptive",
+            "contentUrl": null,
+            "content": {
+                "$schema": "http://adaptivecards.io/schemas/adaptive-card.json",
+                "type": "AdaptiveCard",
+                "version": "1.2",
+                "body": Vec::from_iter(text.lines().map(paragraph)),
+            },
+        }],
+    })
 }

@@ -354,6 +354,21 @@ fn slack_text_fits_into_a_discord_message() {
 }
 
 #[test]
+fn teams_message_is_a_card_of_plain_text_within_the_size_limit() {
+    let alerts = vec![Alert::from(&problem(&"[a](b)\"\"\n".repeat(100))); 25];
+    let body = Message::new(EventType::Started, &alerts, "n1", 0).body(MessageFormat::Teams, None);
+    let attachment = &body["attachments"][0];
+    assert_eq!(body["type"], "message");
+    assert_eq!(attachment["contentType"], "application/vnd.microsoft.card.adaptive");
+    assert_eq!(attachment["content"]["type"], "AdaptiveCard");
+    let run = |line: usize| &attachment["content"]["body"][line]["inlines"][0];
+    assert_eq!(run(0)["type"], "TextRun");
+    assert!(run(0)["text"].as_str().unwrap().starts_with("Warning: [a](b)"), "{body}");
+    assert_eq!(run(20)["text"], "and 5 more");
+    assert!(body.to_string().len() < 28_000);
+}
+
+#[test]
 fn message_names_the_cluster() {
     let body = Message::new(EventType::Test, &[], "n1", 0).body(MessageFormat::Json, Some("eu"));
     assert_eq!(body["data"]["cluster"], "eu");
