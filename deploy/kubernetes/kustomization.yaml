@@ -1,4 +1,4 @@
-# Run `kubectl apply -k deploy/kubernetes`, or list this directory under `resources` in your own overlay.
+# Run `kubectl apply --server-side -k deploy/kubernetes`, or list this directory under `resources` in your own overlay.
 
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization

@@ -112,6 +112,32 @@ fn follows_a_rollout_a_restart_a_rotated_token_and_an_expired_watch() {
 }
 
 #[test]
+#[ignore = "release: needs root, kube-apiserver and etcd"]
+fn documented_apply_adds_both_https_ports_to_an_existing_service() {
+    let Some(_permit) = acquire_permit(&[&TOOLS[..], &[Requirement::Root, CURL, IP]].concat())
+    else {
+        return;
+    };
+    isolated(|| {
+        let directory = temp_dir();
+        let dir = directory.path();
+        let sh = |script: &str| run(&mut shell(dir, script), TIMEOUT);
+        sh("mount -t tmpfs tmpfs /var/run");
+        sh("openssl genrsa -out key 2048; echo admin,test,1,system:masters >tokens");
+        let _etcd = start_server(dir, 2379, ETCD);
+        let _api_server = start_api_server(dir, "");
+        sh(&format!("mkdir deploy; cp -r {:?} deploy", repo_root().join("deploy/kubernetes")));
+        retry(dir, &format!("{KUBECTL} apply -k deploy/kubernetes"));
+
+        sh("sed -i 's/# \\(- .*port: 443\\)/\\1/' deploy/kubernetes/services.yaml");
+        let apply = sh("grep -m 1 -o 'apply -.*deploy/kubernetes' deploy/kubernetes/README.md");
+        sh(&format!("{KUBECTL} {}", apply.trim()));
+        let protocols = "{.items[*].spec.ports[?(@.targetPort==8443)].protocol}";
+        assert_eq!(sh(&format!("{KUBECTL} get services -o 'jsonpath={protocols}'")), "TCP UDP");
+    });
+}
+
+#[test]
 #[ignore = "needs root, kube-apiserver and etcd"]
 fn rollout_with_a_client_certificate_and_a_service_port_loses_no_request() {
     let requirements = [&TOOLS[..], &[Requirement::Root, CURL, IP]].concat();
