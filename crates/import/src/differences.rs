@@ -101,8 +101,7 @@ const KNOWN: &[(&str, Trigger, &str)] = &[
         "tidegate replaces a prefix only at the start of the path, even without `^`"),
     ("return rewrite", When(redirects_to_decoded_path),
         "tidegate redirects to the path as the client sent it, whereas `$uri` is decoded and normalized"),
-    (TEMPLATES, InQuery("$request_uri $is_args %[pathq %[capture.req.uri"), NESTED_QUERY),
-    ("*redirect", When(has_query_in_prefix), NESTED_QUERY),
+    (TEMPLATES, InQuery("$is_args"), NESTED_QUERY),
     (TEMPLATES, InQuery("$uri"), RAW_PATH),
     ("*_header", Containing("$uri"), RAW_PATH),
     ("return rewrite", When(escapes_capture_differently), ESCAPED_CAPTURE),
@@ -142,7 +141,7 @@ const ONLY_IF_APPLIED: &str = "maxconn cookie stick log http-request:set-src *_p
 const INEXACT_VALUES: [&str; 6] =
     [NESTED_QUERY, RAW_PATH, ESCAPED_CAPTURE, SEPARATE_QUERY, WHOLE_LIST, LAST_ADDRESS];
 const NESTED_QUERY: &str = "within a query, tidegate starts the client's query with `&` instead of \
-    `?`, so `/a?b=1` becomes `/a&b=1`";
+    `?`, unless it directly follows the path";
 const RAW_PATH: &str = "tidegate inserts the path as the client sent it, whereas `$uri` is decoded, \
     normalized and changed by `rewrite`";
 const ESCAPED_CAPTURE: &str =
@@ -282,10 +281,6 @@ fn is_redirect(line: &Directive) -> bool {
 fn redirects_to_decoded_path(line: &Directive) -> bool {
     let mut paths = line.peek().into_iter().filter_map(|word| word.split('?').next());
     is_redirect(line) && paths.any(|path| contains_any(path, "$uri"))
-}
-
-fn has_query_in_prefix(redirect: &Directive) -> bool {
-    redirect.peek().windows(2).any(|pair| pair[0] == "prefix" && pair[1].contains('?'))
 }
 
 /// Both proxies escape a capture alike only as the value of a parameter in a `rewrite`. The exception

@@ -194,3 +194,12 @@ fn in_largest_unit(amount: u64, units: &[(u64, &str)]) -> Value {
         None => amount.into(),
     }
 }
+
+/// Makes the requested URL keep its `?` where `template` inserts it into a query. `{query}` would
+/// start with `&` there.
+pub(crate) fn with_nested_uri(template: &str) -> String {
+    match template.split_once('?') {
+        Some((start, query)) => format!("{start}?{}", query.replace("{path}{query}", "{uri}")),
+        None => template.to_owned(),
+    }
+}

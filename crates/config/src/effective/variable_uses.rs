@@ -59,7 +59,8 @@ impl VariableUses {
             rest = variable.after;
             // These placeholders start with a separator, so they do not extend the variable's
             // value.
-            let ends_word = rest.starts_with("{path}") || rest.starts_with("{query}");
+            let ends_word =
+                ["{path}", "{query}", "{uri}"].iter().any(|name| rest.starts_with(name));
             for key in keys {
                 let entry = self.0.entry((variable.name.to_owned(), key.to_ascii_lowercase()));
                 let placement = entry.or_default();

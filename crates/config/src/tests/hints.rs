@@ -161,7 +161,7 @@ fn following_a_hint_fixes_the_config() {
         (http("http: { backend_protocol: auto }"), "`h2`", ("auto", "h2")),
         (http("sticky: { same_site: none, secure: false }"), "`same_site: lax`", ("none", "lax")),
         (http("rewrite_prefix: /b"), "`strip_prefix:`", ("name: web", "strip_prefix: /a")),
-        (route("redirect: 'https://a{uri}'"), "`{path}{query}`", ("{uri}", "{path}{query}")),
+        (route("redirect: 'https://a{request_uri}'"), "`{uri}`", ("{request_uri}", "{uri}")),
         (route("redirect: { to: /b, status: 304 }"), "308", ("304", "308")),
         (
             http("routes: [{ match: { path: /a/(.*) }, respond: 200 }]"),

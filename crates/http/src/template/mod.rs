@@ -6,6 +6,7 @@
 //! | `{host}` | the host as received; see below for its port |
 //! | `{path}` | the path as received, without the query |
 //! | `{query}` | the query with its `?`, or nothing |
+//! | `{uri}` | the path, and any query after a `?` |
 //! | `{client}` | the client's address |
 //! | `{asn}`, `{country}` | the client's autonomous system and country, or nothing |
 //! | `{identity}` | the name in the client certificate, or nothing |
@@ -105,7 +106,7 @@ pub enum TemplateError {
     #[error("a rewrite needs a path like `/new/{{1}}`, without a host, `#`, `.` or `..`")]
     NotAPath,
     /// A `rewrite` uses a value that is not part of the request target.
-    #[error("a rewrite can use only `{{1}}` to `{{9}}`, `{{path}}` and `{{query}}`")]
+    #[error("a rewrite can use only `{{1}}` to `{{9}}`, `{{path}}`, `{{query}}` and `{{uri}}`")]
     NotInTarget,
 }
 
@@ -149,14 +150,23 @@ enum PortPolicy {
     IfScheme(&'static str),
 }
 
-const PLACEHOLDERS: [&str; 9] =
-    ["scheme", "host", "path", "query", "asn", "country", "client", "identity", "request_id"];
+const PLACEHOLDERS: [&str; 10] = [
+    "scheme",
+    "host",
+    "path",
+    "query",
+    "uri",
+    "asn",
+    "country",
+    "client",
+    "identity",
+    "request_id",
+];
 
 /// Placeholder names from other load balancers, and their equivalents here.
 const ALIASES: &[(&str, &str)] = &[
-    ("uri", "`{path}{query}`"),
     ("url", "`{scheme}://{host}{path}{query}`"),
-    ("request_uri", "`{path}{query}`"),
+    ("request_uri", "`{uri}`"),
     ("args", "`{query}`"),
     ("proto", "`{scheme}`"),
     ("protocol", "`{scheme}`"),
@@ -173,7 +183,7 @@ const ALIASES: &[(&str, &str)] = &[
     ("http.request.scheme", "`{scheme}`"),
     ("http.request.host", "`{host}`"),
     ("http.request.hostport", "`{host}`"),
-    ("http.request.uri", "`{path}{query}`"),
+    ("http.request.uri", "`{uri}`"),
     ("http.request.uri.path", "`{path}`"),
     ("http.request.uri.query", "`{query}`"),
     ("http.request.remote.host", "`{client}`"),
@@ -225,6 +235,10 @@ impl Template {
                 rest = after;
                 continue;
             }
+            // `{uri}` consists of two parts.
+            if word == "uri" {
+                parts.push(Part::Path);
+            }
             parts.push(match find_placeholder(word)? {
                 "scheme" => Part::Scheme,
                 "host" => Part::Host(port_policy(before, after)),
@@ -234,6 +248,7 @@ impl Template {
                     Some((_, "")) => "",
                     Some(_) => "&",
                 }),
+                "uri" => Part::Query("?"),
                 "client" => Part::Client,
                 "asn" => Part::Geo(GeoAttribute::Asn),
                 "country" => Part::Geo(GeoAttribute::Country),
@@ -282,7 +297,9 @@ impl Template {
                     Some(word) => return Err(TemplateError::UnsafeHost(word)),
                 }
             }
-            None if text.starts_with('/') || text.starts_with("{path}") => Kind::Path,
+            None if text.starts_with('/') || template.parts.first() == Some(&Part::Path) => {
+                Kind::Path
+            }
             None => return Err(TemplateError::NotAUrl),
         };
         let mut has_query = false;

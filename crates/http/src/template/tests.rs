@@ -60,6 +60,14 @@ fn encodes_unsafe_path_and_query_characters() {
 }
 
 #[test]
+fn uri_placeholder_keeps_its_question_mark_within_a_query() {
+    assert_redirect("/login?next={uri}", &VALUES, "/login?next=/a/b?x=1");
+    assert_redirect("/login?next={uri}", &Values { query: None, ..VALUES }, "/login?next=/a/b");
+    assert_redirect("{uri}", &Values { path: "//evil.example", ..VALUES }, "/evil.example?x=1");
+    assert_eq!(Template::parse_redirect("https://{uri}"), Err(TemplateError::UnsafeHost("uri")));
+}
+
+#[test]
 fn query_placeholder_adds_its_separator() {
     assert_redirect("/n{query}", &VALUES, "/n?x=1");
     assert_redirect("/n{query}", &Values { query: None, ..VALUES }, "/n");
@@ -158,7 +166,7 @@ fn unknown_placeholder_error_suggests_replacement() {
     let error_text = |text| Template::parse(text).unwrap_err().to_string();
     assert_eq!(error_text("x{hots}"), "`{hots}` is unknown: write `{host}`");
     assert_eq!(error_text("{Request-ID}"), "`{Request-ID}` is unknown: write `{request_id}`");
-    assert_eq!(error_text("{request_uri}"), "`{request_uri}` is unknown: write `{path}{query}`");
+    assert_eq!(error_text("{request_uri}"), "`{request_uri}` is unknown: write `{uri}`");
     assert_eq!(error_text("{remote_addr}"), "`{remote_addr}` is unknown: write `{client}`");
     assert!(error_text("{weather}").ends_with("`{client}`, `{identity}`, `{request_id}`"));
     assert!(error_text("{}").contains("use one of"));

@@ -305,7 +305,7 @@ fn redirect(words: &[&str]) -> Option<Value> {
         (_, text) if text.contains("{header:") || depends_on_listener(&text) => return None,
         ("scheme", scheme) => format!("{scheme}://{{host}}{{path}}{query}"),
         ("prefix", prefix) if prefix == "/" => format!("{{path}}{query}"),
-        ("prefix", prefix) => format!("{prefix}{{path}}{query}"),
+        ("prefix", prefix) => values::with_nested_uri(&format!("{prefix}{{path}}{query}")),
         (_, location) => location,
     };
     route::redirect(&url, status)

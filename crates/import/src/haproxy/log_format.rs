@@ -10,6 +10,10 @@ pub(super) fn depends_on_listener(template: &str) -> bool {
     template.contains(PORT) || template.contains(IS_TLS)
 }
 
+pub(super) fn uses_path(template: &str) -> bool {
+    template.contains("{path}") || template.contains("{uri}")
+}
+
 /// Fills in the properties of a listener.
 pub(super) fn for_listener(template: &str, port: u16, is_tls: bool) -> String {
     template.replace(PORT, &port.to_string()).replace(IS_TLS, if is_tls { "1" } else { "0" })
@@ -26,7 +30,7 @@ pub(super) fn template(mut text: &str) -> Option<String> {
         template.extend([values::literal(literal), sample(&name.to_ascii_lowercase())?]);
         text = rest;
     }
-    Some(template + &values::literal(text))
+    Some(values::with_nested_uri(&(template + &values::literal(text))))
 }
 
 /// Translates a HAProxy sample fetch or log variable, such as `src` or `ci`, into a template

@@ -201,7 +201,7 @@ impl<'a, 'r> Run<'a, 'r> {
             Action::Allow | Action::UseBackend => {}
             Action::Close(finding) => return Err(Stop::Close(finding.clone())),
             Action::Respond(settings) => {
-                if settings["redirect"].to_string().contains("{path}") {
+                if log_format::uses_path(&settings["redirect"].to_string()) {
                     self.require_original_path(line)?;
                 }
                 // A backend without a page of its own uses the frontend's.
@@ -251,7 +251,7 @@ impl<'a, 'r> Run<'a, 'r> {
         let mut edit = edit.clone();
         if let HeaderEdit::Set(value) | HeaderEdit::Add(value) = &mut edit {
             *value = log_format::for_listener(value, self.frontend.port, self.frontend.is_tls);
-            if value.contains("{path}") {
+            if log_format::uses_path(value) {
                 self.require_original_path(line)?;
             }
         }

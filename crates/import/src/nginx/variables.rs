@@ -38,7 +38,8 @@ pub(super) fn template(
 ) -> Option<String> {
     // `{query}` includes the question mark, so this pair is translated as one variable.
     let text = text.replace("$is_args$args", "${is_args_args}");
-    expand(&text, values::literal, |name| variable(name, scope, site, usage))
+    let template = expand(&text, values::literal, |name| variable(name, scope, site, usage))?;
+    Some(values::with_nested_uri(&template))
 }
 
 /// Expands text whose variables are all constants.

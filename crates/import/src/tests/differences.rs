@@ -59,7 +59,7 @@ fn a_note_needs_a_reason_and_names_its_line() {
 #[test]
 fn an_inexact_nginx_value_gets_a_note_or_stays_with_nginx() {
     for (template, exact, inexact, note) in [
-        ("return 302 /login@$request_uri;", "", "?next=", "`/a&b=1`"),
+        ("return 302 /login@$is_args$args;", "", "?a=1", "with `&`"),
         ("rewrite ^(.*)$ /a?path=@ break;", "$1", "${uri}", "decoded"),
         ("rewrite ^/a/(.*) /b?@$1 break;", "name=", "", "a capture"),
         ("rewrite ^(.*)$ /a?path=$1 @;", "break", "redirect", "a capture"),
@@ -85,8 +85,6 @@ fn an_inexact_haproxy_value_gets_a_note_if_it_is_translated() {
     for (action, value, note) in [
         ("set-header A %[req.hdr(X-Forwarded-For)]", "{client}", "the client's address"),
         ("set-header A %[req.hdr(User-Agent)]", "{header:user-agent}", "copies all of it"),
-        ("redirect location /a?next=%[capture.req.uri]", "/a?next={path}{query}", "`/a&b=1`"),
-        ("redirect prefix /a?next=", "/a?next={path}{query}", "`/a&b=1`"),
     ] {
         let text = format!("{HAPROXY} http-request {action}");
         let import = from_haproxy(&text);
@@ -94,6 +92,20 @@ fn an_inexact_haproxy_value_gets_a_note_if_it_is_translated() {
         assert!(import.notes.concat().contains(note), "{}", import.yaml);
         let closed = from_haproxy(&format!("{text}%[mystery]"));
         assert!(!closed.notes.concat().contains(note), "{}", closed.yaml);
+    }
+}
+
+#[test]
+fn a_url_within_a_query_keeps_its_own_query() {
+    let nginx = complete(nginx::import, "location / { return 302 /login?next=$request_uri; }");
+    assert!(nginx.contains("/login?next={uri}"), "{nginx}");
+    for target in ["location /a?b=%[capture.req.uri]", "location /a?b=%[pathq]", "prefix /a?b="] {
+        let import = from_haproxy(&format!("{HAPROXY} http-request redirect {target}"));
+        assert!(
+            import.findings.is_empty() && import.yaml.contains("/a?b={uri}"),
+            "{}",
+            import.yaml
+        );
     }
 }
 

@@ -26,7 +26,7 @@ pub enum SignInError {
     #[error("`{{url}}` can appear only once, and only in the query")]
     MisplacedUrl,
     /// A `&` in the client's URL would end the parameter.
-    #[error("`{{path}}`, `{{query}}` and nginx variables are not supported here")]
+    #[error("`{{path}}`, `{{query}}`, `{{uri}}` and nginx variables are not supported here")]
     Unescaped,
     /// Routes with different `path_regex` groups can share one `auth` section.
     #[error("regex captures such as `{{1}}` are not supported here")]
@@ -39,7 +39,8 @@ impl SignInUrl {
     /// # Errors
     /// The target is invalid.
     pub fn parse(text: &str) -> Result<SignInUrl, SignInError> {
-        if ["{path}", "{query}", "$"].iter().any(|unsupported| text.contains(unsupported)) {
+        if ["{path}", "{query}", "{uri}", "$"].iter().any(|unsupported| text.contains(unsupported))
+        {
             return Err(SignInError::Unescaped);
         }
         let (start, end) = match text.split_once(URL_PLACEHOLDER) {
@@ -99,6 +100,7 @@ mod tests {
             "/{url}?a",
             "/?a={url}&b={url}",
             "/?rd={path}{query}",
+            "/?rd={uri}",
             "/?rd=$request_uri",
             "/?rd={url}{typo}",
             "/?rd={url}{1}",

@@ -64,7 +64,8 @@ fn has_https_port(rule: &RuleSpec) -> bool {
 
 /// Whether the template `to` has a host and a path of the route with these `matches`.
 fn leads_back(to: &str, matches: &RouteMatch, has_https_port: bool) -> bool {
-    let to = to.strip_suffix("{query}").unwrap_or(to);
+    let to = to.replace("{uri}", "{path}{query}");
+    let to = to.strip_suffix("{query}").unwrap_or(&to);
     let Some(url) =
         ["https://", "{scheme}://", "//"].iter().find_map(|start| to.strip_prefix(start))
     else {
