@@ -95,7 +95,7 @@ const KNOWN: &[(&str, Trigger, &str)] = &[
     ("underscores_in_headers", With("on"), ONE_SPELLING),
     ("*_set_header *:set-header *:del-header", When(edits_name_with_underscore), ONE_SPELLING),
     ("*_set_header", With("x-sendfile-type x-accel-*"),
-        "tidegate does not follow `X-Accel-Redirect`, so such a response would be empty; add an \
+        "tidegate does not follow `X-Accel-Redirect`, so such a response becomes a 502; add an \
         `internal` location to this server, and import with `--keep-nginx FILE`"),
     ("http-request:replace-path http-request:replace-pathq", When(is_unanchored),
         "tidegate replaces a prefix only at the start of the path, even without `^`"),

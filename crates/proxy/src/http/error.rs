@@ -181,6 +181,8 @@ request_reasons! {
     BadResponseChunk = "bad_chunk",
     /// The backend switched to a protocol that the client did not offer.
     UnsolicitedUpgrade = "switch_not_asked_for",
+    /// The backend expects this proxy to follow `X-Accel-Redirect`.
+    AccelRedirect = "x_accel_redirect",
     /// The backend or the route cannot serve a WebSocket.
     NoWebSocket = "no_websocket",
     BadWebSocketAccept = "bad_websocket_accept",

@@ -225,6 +225,7 @@ impl Caller for FillCaller<'_> {
         if head.status == 101 {
             return Err(RequestReason::UnsolicitedUpgrade);
         }
+        self.request.route.response_edits.check_accel_redirect(head)?;
         // A 304 in reply to the cache's own validators refreshes the stored response.
         if head.status == 304 && self.validators().next().is_some() {
             if self.sink.confirm_stale(head, self.sent_at) {

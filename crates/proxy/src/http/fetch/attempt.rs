@@ -499,7 +499,7 @@ impl<C: Caller> Fetch<'_, C> {
                 Ok(AcceptedHead { status: head.status, received_at, reuse, finishes_upload, body })
             }
             // The response is valid, and any client can provoke it on an ordinary page.
-            Err(reason @ RequestReason::WebSocketNotAccepted) => {
+            Err(reason @ (RequestReason::WebSocketNotAccepted | RequestReason::AccelRedirect)) => {
                 Err(AttemptError::Rejected(ProxyError::upstream(502, reason)))
             }
             Err(reason) => Err(AttemptError::bad_gateway(reason)),

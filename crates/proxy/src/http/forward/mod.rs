@@ -317,6 +317,7 @@ impl Caller for ProxiedRequest<'_, '_> {
         response: ReceivedResponse<'_, '_>,
     ) -> Result<Option<ResponseRemainder>, RequestReason> {
         self.check_upgrade(&response)?;
+        self.route.response_edits.check_accel_redirect(response.head)?;
         if let Some(meter) = &self.cx.record.meter {
             meter.on_head(response.head, response.body.kind(response.head.body));
             if meter.is_draining() {

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
+use tidegate_http::message::ResponseHead;
 use tidegate_http::message::authority::Authority;
 use tidegate_http::message::field_name::names_equal;
 use tidegate_http::rewriting::edits::Edits;
@@ -14,6 +15,7 @@ use tidegate_limits::geoip::GeoIp;
 use tidegate_limits::request_limits::RequestLimit;
 use tidegate_limits::request_limits::charge::CostSource;
 
+use crate::http::error::RequestReason;
 use crate::http::rule::plan_error::HttpPlanError;
 use crate::plan::auth_plan::AuthMethod;
 use crate::plan::http_plan::{HeaderEdits, HttpOptions, RoutePlan};
@@ -116,6 +118,19 @@ impl RouteEdits {
             }
         }
         self
+    }
+
+    /// Rejects a response whose `X-Accel-Redirect` these edits remove. Its body is only a placeholder,
+    /// and without the header, no proxy in front could send the file instead.
+    #[inline]
+    pub(in crate::http) fn check_accel_redirect(
+        &self,
+        head: &ResponseHead<'_>,
+    ) -> Result<(), RequestReason> {
+        const NAME: &str = "X-Accel-Redirect";
+        let is_hidden = self.edits.replaces(NAME)
+            && head.fields.iter().any(|field| field.name.eq_ignore_ascii_case(NAME));
+        if is_hidden { Err(RequestReason::AccelRedirect) } else { Ok(()) }
     }
 
     /// The highest capture group that a value uses, or 0.

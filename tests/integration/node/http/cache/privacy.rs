@@ -272,6 +272,23 @@ crate::support::http3_gateway::also_over_http3!(
 );
 
 #[tokio::test(flavor = "multi_thread")]
+async fn hidden_x_accel_redirect_is_an_error_that_ejects_no_backend() {
+    let redirect = ("X-Accel-Redirect: /files/a", "");
+    for cache in ["", "cache: { default_ttl: 10m }, "] {
+        let site =
+            Site::start(&format!("{cache}response_headers: {{ remove: [X-Accel-Redirect] }}"))
+                .await;
+        for _ in 0..12 {
+            assert_eq!(site.miss("GET /download", "", redirect).await.status, 502);
+        }
+        assert_eq!(site.miss("GET /page", "", ("A: b", "text")).await.status, 200);
+    }
+    // A proxy in front can follow the header.
+    let site = Site::start("response_headers: { remove: [Server] }").await;
+    assert_eq!(site.miss("GET /download", "", redirect).await.status, 200);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn x_accel_expires_prevents_storing_even_if_it_is_hidden_from_clients() {
     let keys = "cache: { default_ttl: 10m }, response_headers: { remove: [X-Accel-Expires] }";
     let site = Site::start(keys).await;
