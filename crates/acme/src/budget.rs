@@ -5,6 +5,12 @@ use crate::record::{HOUR_MS, ORDER_WINDOW_MS, Record};
 
 /// The new orders that Let's Encrypt allows per account in [`ORDER_WINDOW_MS`].
 const CA_LIMIT: usize = 300;
+/// Failing configured names may use this part of [`CA_LIMIT`], which leaves the rest for new names.
+const FAILURE_SHARE: usize = CA_LIMIT / 2;
+/// Beyond that share, they get [`PACED_ORDERS`] in this time. That is half the rate at which Let's
+/// Encrypt refills its limit.
+const PACE_MS: u64 = 360_000;
+const PACED_ORDERS: usize = 5;
 /// The handshakes that waited for a failed order end within this time, and are no new visitors.
 const VISITOR_MARGIN_MS: u64 = 2000;
 
@@ -18,6 +24,10 @@ pub struct OrderBudget {
     /// All orders in the last three hours. An order in flight counts twice, because it may fall
     /// back to a second challenge type.
     total: usize,
+    /// The orders in the last three hours for names whose latest attempt has failed.
+    failed: usize,
+    /// The part of `failed` that is from the last [`PACE_MS`].
+    recently_failed: usize,
 }
 
 /// The use of one limit.
@@ -70,6 +80,10 @@ impl OrderBudget {
         for record in records {
             budget.total += record.orders_within(ORDER_WINDOW_MS, now_ms);
             budget.total += usize::from(record.has_first_order_in_flight());
+            if record.backoff.is_some() {
+                budget.failed += record.orders_within(ORDER_WINDOW_MS, now_ms);
+                budget.recently_failed += record.orders_within(PACE_MS, now_ms);
+            }
             let Some(demand) = &record.on_demand else { continue };
             budget.hourly.add(count(&demand.orders_ms, HOUR_MS), record);
             budget.background.add(count(&demand.background_orders_ms, ORDER_WINDOW_MS), record);
@@ -88,6 +102,19 @@ impl OrderBudget {
             return false;
         }
         usage.allows(attempt, further)
+    }
+
+    /// The number of retries for configured names that may start now. A retry that succeeds makes room
+    /// for the next, so all names recover quickly once a common cause is fixed.
+    pub(crate) fn room_for_retries(&self) -> usize {
+        let paced = PACED_ORDERS.saturating_sub(self.recently_failed);
+        // Each retry may need two orders.
+        paced.max(FAILURE_SHARE.saturating_sub(self.total) / 2)
+    }
+
+    /// Whether failing names have used their share of the CA's limit.
+    pub(crate) fn is_failure_share_used(&self) -> bool {
+        self.failed >= FAILURE_SHARE
     }
 }
 

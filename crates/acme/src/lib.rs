@@ -4,6 +4,7 @@
 
 #![forbid(unsafe_code)]
 
+mod budget;
 mod ca;
 mod certificates;
 mod dns;
@@ -23,6 +24,7 @@ mod store;
 mod testing;
 mod turns;
 
+pub use budget::{Attempt, OrderBudget, Usage};
 pub use ca::Ca;
 pub use certificates::{
     CertificateError, LoadedCertificate, SelfSigner, challenge_server_name, is_placeholder,
@@ -30,8 +32,7 @@ pub use certificates::{
 pub use dns::is_executable;
 pub use entry::{Entry, Managed, Queue, Task};
 pub use on_demand::{
-    AskClient, AskGate, Attempt, DemandOutcome, OrderBudget, Permission, Review, Takeovers, Usage,
-    is_orderable, review,
+    AskClient, AskGate, DemandOutcome, Permission, Review, Takeovers, is_orderable, review,
 };
 pub use order::{
     Account, Challenge, ChallengeKind, Failure, FailureKind, Issued, Journal, PendingOrder,

@@ -168,6 +168,9 @@ pub trait Journal: Sync {
         key_authorization: &str,
     ) -> impl Future<Output = Result<Result<(), String>, Failure>> + Send;
 
+    /// Whether the order budget allows another order, for the next challenge type.
+    fn may_fall_back(&self) -> bool;
+
     /// Removes the recorded TXT values. A failure does not affect the order.
     fn remove_txt(&self) -> impl Future<Output = ()> + Send;
 }

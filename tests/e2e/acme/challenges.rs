@@ -1,10 +1,13 @@
 //! http-01, tls-alpn-01, the fallback between them, and external account binding.
 
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+
 use serde_json::json;
 
 use super::ca::{Ca, CaOptions, EAB_KEY};
 use super::client::Connection;
-use super::front::NEW_ACCOUNT;
+use super::front::{Action, CHALLENGE, NEW_ACCOUNT};
 use super::scenario;
 use super::site::{GATEWAY, REDIRECT, Site, https, ip, rules, served, wait_for};
 use crate::harness::backend::Backend;
@@ -110,6 +113,37 @@ fn failed_challenge_falls_back_to_the_next_type_and_blocks_no_other_name() {
         site.change_dns("clear-servfail", &json!({"host": "gone.test."}));
         site.run(0, "certificates renew gone.test");
         site.wait_for_certificate(&ca, "gone.test");
+    });
+}
+
+#[test]
+#[ignore = "needs root and Pebble"]
+fn dns_error_costs_one_order() {
+    scenario(&[], || {
+        let (mut site, ca) = (Site::new(1), Ca::start(&CaOptions::default()));
+        // Let's Encrypt reports this type for a name that does not resolve, but Pebble does not.
+        let error = json!({"type": "urn:ietf:params:acme:error:dns", "detail": "NXDOMAIN"});
+        let authorization = json!({
+            "identifier": {"type": "dns", "value": "a.test"},
+            "status": "invalid",
+            "challenges": [
+                {"type": "http-01", "url": "", "token": "a", "status": "invalid", "error": error},
+            ],
+        });
+        let is_started = AtomicBool::new(false);
+        ca.front().set_rule(move |call| {
+            if call.is(CHALLENGE) {
+                is_started.store(true, Relaxed);
+            }
+            if call.is("/authZ/") && is_started.swap(false, Relaxed) {
+                Action::Respond { status: 200, retry_after: None, body: authorization.to_string() }
+            } else {
+                Action::Forward
+            }
+        });
+        site.start(&rules(&ca.section(&["a.test"], ""), REDIRECT));
+        site.wait_for_error(0, "a.test", "NXDOMAIN");
+        assert_eq!(ca.counts(), [1, 1, 0]);
     });
 }
 

@@ -196,6 +196,10 @@ mod tests {
             Ok(Ok(()))
         }
 
+        fn may_fall_back(&self) -> bool {
+            true
+        }
+
         async fn remove_txt(&self) {}
 
         async fn save(&self, _: Option<PendingOrder>) -> Result<(), Failure> {

@@ -125,6 +125,10 @@ pub(super) fn is_bad_nonce(problem: &Problem) -> bool {
     short_type(problem) == "badNonce"
 }
 
+pub(super) fn is_dns_error(problem: &Problem) -> bool {
+    short_type(problem) == "dns"
+}
+
 /// Formats a problem and its subproblems on one line.
 pub(super) fn describe(problem: &Problem) -> String {
     let part = |kind: &Option<String>, detail: &Option<String>| match (kind, detail) {

@@ -107,8 +107,9 @@ impl<'a, J: Journal> Issuance<'a, J> {
             }
             self.abandon().await?;
             // Each new order must use up a challenge type, which bounds this loop.
-            let can_fall_back =
-                failure.kind == FailureKind::Validation && self.remaining.len() < kinds_before;
+            let can_fall_back = failure.kind == FailureKind::Validation
+                && self.remaining.len() < kinds_before
+                && self.journal.may_fall_back();
             if !attempt.is_resumed && !can_fall_back {
                 return Err(failure);
             }
@@ -239,16 +240,20 @@ impl<'a, J: Journal> Issuance<'a, J> {
         let offers = match authorization(&mut attempt.order).await? {
             Authorization::Valid => return Ok(()),
             Authorization::Pending(offers) => offers,
-            Authorization::Invalid(reason) => {
-                return Err(Failure::new(FailureKind::Validation, reason));
+            Authorization::Invalid(rejection) => {
+                return Err(Failure::new(FailureKind::Validation, rejection.reason));
             }
         };
         let offer = self.publish_challenge(attempt, &offers).await?;
-        let Err(reason) = validate(&mut attempt.order, offer).await? else { return Ok(()) };
+        let Err(rejection) = validate(&mut attempt.order, offer).await? else { return Ok(()) };
         // A validation that another process started may have failed only because that one exited.
         if !(attempt.is_resumed && offer.is_started) {
             self.has_failed_validation = true;
-            self.give_up_on(offer.kind, &reason);
+            self.give_up_on(offer.kind, &rejection.reason);
+            // Every type except dns-01 starts with the same address lookup.
+            if rejection.is_dns_error && offer.kind != ChallengeKind::Dns01 {
+                self.remaining.retain(|kind| *kind == ChallengeKind::Dns01);
+            }
         }
         // The message is empty because `run` adds the errors that `give_up_on` has recorded.
         Err(Failure::new(FailureKind::Validation, ""))

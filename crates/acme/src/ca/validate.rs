@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use instant_acme::{
     AuthorizationHandle, AuthorizationState, AuthorizationStatus, ChallengeStatus, ChallengeType,
-    Error, Order,
+    Error, Order, Problem,
 };
 
-use super::error::{describe, is_bad_nonce, order_step_failed};
+use super::error::{describe, is_bad_nonce, is_dns_error, order_step_failed};
 use super::http::with_retry_after;
 use super::poll::{POLL_TIMEOUT, Poll};
 use crate::order::{ChallengeKind, Failure, FailureKind};
@@ -26,7 +26,24 @@ pub(super) enum Authorization {
     /// The challenges that this client supports.
     Pending(Vec<Offer>),
     /// The authorization has failed or expired, for this reason.
-    Invalid(String),
+    Invalid(Rejection),
+}
+
+/// Why the CA has not accepted a challenge.
+pub(super) struct Rejection {
+    pub(super) reason: String,
+    /// Whether the CA's DNS lookup failed.
+    pub(super) is_dns_error: bool,
+}
+
+impl Rejection {
+    fn new(reason: String) -> Rejection {
+        Rejection { reason, is_dns_error: false }
+    }
+
+    fn of(problem: &Problem) -> Rejection {
+        Rejection { reason: describe(problem), is_dns_error: is_dns_error(problem) }
+    }
 }
 
 /// A challenge that the CA offers.
@@ -66,8 +83,8 @@ pub(super) async fn authorization(order: &mut Order) -> Result<Authorization, Fa
 pub(super) async fn validate(
     order: &mut Order,
     offer: &Offer,
-) -> Result<Result<(), String>, Failure> {
-    let rejection = if offer.is_started { None } else { start(order, offer.kind).await? };
+) -> Result<Result<(), Rejection>, Failure> {
+    let mut rejection = if offer.is_started { None } else { start(order, offer.kind).await? };
     let mut authorizations = order.authorizations();
     let mut handle = first(authorizations.next().await)?;
     let (mut poll, mut retry_after) = (Poll::new(), None);
@@ -80,7 +97,7 @@ pub(super) async fn validate(
         };
         let Some(delay) = delay else {
             let timeout = format!("the CA reported no result in {}s", POLL_TIMEOUT.as_secs());
-            break challenge_error(&handle).unwrap_or(timeout);
+            break challenge_error(&handle).unwrap_or(Rejection::new(timeout));
         };
         tokio::time::sleep(delay).await;
         let (state, delay) = with_retry_after(handle.refresh()).await;
@@ -91,8 +108,8 @@ pub(super) async fn validate(
             Authorization::Pending(offers) => {
                 // A CA may reject the request because another node has already sent it.
                 let is_started = offers.iter().any(|offer| offer.is_started);
-                if !is_started && let Some(rejection) = &rejection {
-                    break rejection.clone();
+                if !is_started && let Some(rejection) = rejection.take() {
+                    break rejection;
                 }
             }
         }
@@ -103,18 +120,20 @@ pub(super) async fn validate(
 }
 
 /// Tells the CA that the challenge is ready. Returns the CA's objection, if there is one.
-async fn start(order: &mut Order, kind: ChallengeKind) -> Result<Option<String>, Failure> {
+async fn start(order: &mut Order, kind: ChallengeKind) -> Result<Option<Rejection>, Failure> {
     let mut authorizations = order.authorizations();
     let mut handle = first(authorizations.next().await)?;
     let Some(mut challenge) = handle.challenge(challenge_type(kind)) else {
-        return Ok(Some("the CA does not offer this challenge type".to_owned()));
+        return Ok(Some(Rejection::new("the CA does not offer this challenge type".to_owned())));
     };
     match challenge.set_ready().await {
         Ok(()) => Ok(None),
         // Some CAs validate before they respond.
-        Err(Error::Api(problem)) if !is_bad_nonce(&problem) => Ok(Some(describe(&problem))),
+        Err(Error::Api(problem)) if !is_bad_nonce(&problem) => Ok(Some(Rejection::of(&problem))),
         Err(error) => match order_step_failed("request validation", error) {
-            Failure { kind: FailureKind::Rejected, message, .. } => Ok(Some(message)),
+            Failure { kind: FailureKind::Rejected, message, .. } => {
+                Ok(Some(Rejection::new(message)))
+            }
             failure => Err(failure),
         },
     }
@@ -136,7 +155,7 @@ fn summarize(state: &AuthorizationState) -> Authorization {
                 return Authorization::Invalid(error);
             }
             let status = format!("{status:?}").to_lowercase();
-            Authorization::Invalid(format!("the authorization is {status}"))
+            Authorization::Invalid(Rejection::new(format!("the authorization is {status}")))
         }
     }
 }
@@ -157,8 +176,8 @@ fn usable_offers(state: &AuthorizationState) -> Vec<Offer> {
     offers
 }
 
-fn challenge_error(state: &AuthorizationState) -> Option<String> {
-    state.challenges.iter().find_map(|challenge| challenge.error.as_ref()).map(describe)
+fn challenge_error(state: &AuthorizationState) -> Option<Rejection> {
+    state.challenges.iter().find_map(|challenge| challenge.error.as_ref()).map(Rejection::of)
 }
 
 /// Tokens are base64url (RFC 8555, section 8.1). They become part of a path and of a response.

@@ -1,5 +1,6 @@
 //! A node's copy of the records. It does no I/O and reads no clock.
 
+mod agenda;
 mod on_demand;
 mod spares;
 
@@ -8,10 +9,10 @@ use std::sync::Arc;
 
 use tidegate_base::common::stable_hash;
 
+pub use self::agenda::Agenda;
 use self::on_demand::OnDemandSet;
 use crate::certificates::{CertificateError, LoadedCertificate};
-use crate::entry::{Entry, Managed, Queue, Task};
-use crate::on_demand::Attempt;
+use crate::entry::{Entry, Managed, Task};
 use crate::plan::{AcmePlan, DnsProvider, IssuerPlan, MAX_NAMES};
 use crate::record::{Record, RecordId, RecordKey, Version};
 use crate::schedule::Settings;
@@ -32,15 +33,6 @@ pub struct Replica {
     on_demand: Option<OnDemandSet>,
     /// The records of each name, one per directory. It may omit on-demand records.
     by_name: HashMap<String, Vec<RecordId>>,
-}
-
-/// The tasks at one point in time.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub struct Agenda {
-    /// The records with a due task, most urgent first.
-    pub due: Vec<(RecordId, Queue)>,
-    /// When the next of the other tasks is due.
-    pub next_ms: Option<u64>,
 }
 
 impl Replica {
@@ -224,38 +216,6 @@ impl Replica {
         entry.next_task(now_ms).filter(|(task, _)| has_account || *task == Task::Register)
     }
 
-    /// Lists the due tasks by urgency, and finds the time of the next task that is not due yet.
-    /// Configured names precede on-demand names. Within each, first attempts come first, in the
-    /// order in which their certificates expire.
-    pub fn agenda(&self, now_ms: u64) -> Agenda {
-        let (mut due, mut next_ms) = (Vec::new(), None::<u64>);
-        let has_background_budget = self.order_budget(now_ms).allows(true, Attempt::Regular, 1);
-        for (id, entry) in self.all() {
-            let Some((task, time)) = self.next_task(id, now_ms) else { continue };
-            if time > now_ms {
-                next_ms = Some(next_ms.map_or(time, |next_ms| next_ms.min(time)));
-                continue;
-            }
-            // A migration can queue thousands of names, which must cause no work while they wait.
-            let queue = entry.queue(task);
-            if queue == Queue::Background
-                && !has_background_budget
-                && !entry.record.has_first_order_in_flight()
-            {
-                continue;
-            }
-            // Retries come last and take turns, because they may never succeed.
-            let retry_ms = entry.record.backoff.as_ref().map(|_| time);
-            let served = self.best(&entry.record.key, now_ms).unwrap_or(entry).validity();
-            let needed_ms =
-                entry.demand().and_then(|demand| demand.needed_at_ms).unwrap_or(u64::MAX);
-            let expiry_ms = served.map_or(needed_ms, |validity| validity.not_after_ms);
-            due.push(((entry.is_on_demand, retry_ms, expiry_ms, id), queue));
-        }
-        due.sort_unstable_by_key(|(urgency, _)| *urgency);
-        Agenda { due: due.into_iter().map(|((.., id), queue)| (id, queue)).collect(), next_ms }
-    }
-
     /// The status of each managed name, sorted by name.
     pub fn statuses(&self, now_ms: u64) -> Vec<CertificateStatus> {
         let status = |(_, entry): (_, &Entry)| {
@@ -265,6 +225,12 @@ impl Replica {
         let mut statuses: Vec<_> = self.managed().filter_map(status).collect();
         statuses.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         statuses
+    }
+
+    /// The records of one CA, except for the dormant ones.
+    fn records_at<'a>(&'a self, directory: &'a str) -> impl Iterator<Item = &'a Record> {
+        let records = self.entries.values().map(|entry| &entry.record);
+        records.filter(move |record| record.key.directory == directory)
     }
 
     /// Adds a record to `by_name`.

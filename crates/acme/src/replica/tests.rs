@@ -83,6 +83,71 @@ fn failing_name_does_not_block_others_and_removed_name_is_not_renewed() {
     assert_eq!(replica.expire(DAY_MS + 2 * HOUR_MS), [id("b.test")]);
 }
 
+/// Fails every attempt for `count` names for `hours`, with a second challenge type where the budget
+/// allows it. Returns the replica, and the lowest level of Let's Encrypt's bucket of orders.
+fn fail_for_hours(count: usize, hours: u64) -> (Replica, f64) {
+    let names = Vec::from_iter((0..count).map(|index| format!("{index}.test")));
+    let mut replica = registered(&Vec::from_iter(names.iter().map(String::as_str)));
+    let (mut level, mut lowest) = (300.0_f64, 300.0_f64);
+    for now_ms in (2..hours * HOUR_MS).step_by(36_000) {
+        for (_, id) in due(&replica, now_ms) {
+            edit(&mut replica, id, now_ms, |record| record.count_order(now_ms));
+            level -= 1.0;
+            if replica.may_fall_back(id, now_ms) {
+                edit(&mut replica, id, now_ms, |record| record.count_order(now_ms));
+                level -= 1.0;
+            }
+            fail(&mut replica, id, now_ms);
+        }
+        lowest = lowest.min(level);
+        level = (level + 1.0).min(300.0);
+    }
+    (replica, lowest)
+}
+
+#[test]
+fn failing_names_leave_orders_for_new_names_and_all_get_retries() {
+    for count in [40, 80, 160] {
+        let (replica, lowest) = fail_for_hours(count, 6);
+        assert!(lowest >= 30.0, "{count} names leave {lowest} orders");
+        let mut backoffs = replica.managed().filter_map(|(_, entry)| entry.record.backoff.as_ref());
+        assert!(backoffs.all(|backoff| backoff.count > 1), "{count} names");
+    }
+}
+
+#[test]
+fn few_failing_names_keep_their_schedule() {
+    let (replica, _) = fail_for_hours(5, 1);
+    // The first attempt, and the retries after 2, 15 and 30 minutes.
+    assert_eq!(replica.get(id("0.test")).unwrap().record.backoff.as_ref().unwrap().count, 4);
+}
+
+#[test]
+fn successful_retries_make_room_for_the_next() {
+    let (mut replica, _) = fail_for_hours(160, 1);
+    let now_ms = 2 * HOUR_MS;
+    for _ in 0..160 {
+        let (_, id) =
+            due(&replica, now_ms).into_iter().find(|(task, _)| *task == Task::Order).unwrap();
+        let name = replica.get(id).unwrap().record.key.name.clone().unwrap();
+        edit(&mut replica, id, now_ms, |record| {
+            record.count_order(now_ms);
+            record.set_certificate(obtained(&name, 0, 90), now_ms);
+        });
+    }
+}
+
+#[test]
+fn latest_name_precedes_a_backlog() {
+    let mut names = vec!["a.test", "b.test", "c.test"];
+    let mut replica = registered(&names);
+    for (name, now_ms) in [("x.test", 10), ("y.test", 20), ("z.test", 30)] {
+        names.push(name);
+        replica.configure(&plan(&names), now_ms);
+        assert_eq!(due(&replica, now_ms)[0].1, id(name));
+    }
+}
+
 #[test]
 fn certificate_is_checked_then_renewed_and_kept_when_renewal_fails() {
     let mut replica = registered(&["a.test"]);

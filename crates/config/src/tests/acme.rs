@@ -262,3 +262,18 @@ fn on_demand_requires_ask_and_the_same_settings_in_all_rules() {
     }
     assert!(error_lines(&site("domains: [a.com], on_demand: { max_names: 1 }"))[0].contains("ask"));
 }
+
+#[test]
+fn warns_about_more_names_in_a_domain_than_lets_encrypt_issues_in_a_week() {
+    for (count, domain, keys, expected) in [
+        (51, "example.co.uk", "", 1),
+        (50, "example.co.uk", "", 0),
+        (51, "co.uk", "", 0),
+        (51, "example.com", ", directory: 'https://ca.test/'", 0),
+    ] {
+        let names = Vec::from_iter((0..count).map(|index| format!("site{index}.{domain}")));
+        let loaded = load_valid(&site(&format!("domains: {names:?}{keys}")));
+        let warnings = format!("{:?}", loaded.warnings);
+        assert_eq!(warnings.matches("per domain and week").count(), expected, "{warnings}");
+    }
+}

@@ -6,9 +6,9 @@
 use std::sync::Arc;
 
 use super::{Replica, digest, hash_settings};
+use crate::budget::{Attempt, OrderBudget};
 use crate::entry::{Entry, Managed};
 use crate::message::OnDemandDigest;
-use crate::on_demand::{Attempt, OrderBudget};
 use crate::order::ChallengeKind;
 use crate::plan::{AcmePlan, IssuerPlan, OrderLimits};
 use crate::record::{HOUR_MS, ORDER_WINDOW_MS, RecordId, RecordKey, Version};
@@ -92,9 +92,7 @@ impl Replica {
     /// The cluster's recent orders at the CA of the on-demand names.
     pub fn order_budget(&self, now_ms: u64) -> OrderBudget {
         let Some(set) = &self.on_demand else { return OrderBudget::default() };
-        let records = self.entries.values().map(|entry| &entry.record);
-        let records = records.filter(|record| record.key.directory == set.managed.issuer.directory);
-        OrderBudget::new(set.limits, records, now_ms)
+        OrderBudget::new(set.limits, self.records_at(&set.managed.issuer.directory), now_ms)
     }
 
     /// Whether the limits leave an order for a visitor's new name. Names that were just approved

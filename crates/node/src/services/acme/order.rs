@@ -199,6 +199,10 @@ impl Journal for Job<'_> {
         Box::pin(self.add_txt_value(key_authorization)).await
     }
 
+    fn may_fall_back(&self) -> bool {
+        self.context.acme.state.lock().replica.may_fall_back(self.id(), time::unix_ms())
+    }
+
     async fn remove_txt(&self) {
         Box::pin(self.remove_txt_values()).await;
     }

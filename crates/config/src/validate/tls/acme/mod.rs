@@ -96,6 +96,7 @@ pub(in crate::validate) fn plan(
         }
         rule.acme_names = names;
     }
+    public_ca::check_weekly_limit(&plan, &rule_by_name, diagnostics);
     plan
 }
 
