@@ -228,6 +228,9 @@ impl<'a> AgentLoop<'a> {
                     self.apply_outputs();
                     let _ = done.send(());
                 }
+                LoopEvent::Command(Some(AgentCommand::ForgetContacts(addresses))) => {
+                    self.machine.forget_contacts(addresses);
+                }
                 LoopEvent::Command(Some(AgentCommand::Leave(sender))) => {
                     let now = time::now();
                     self.machine.handle(now, Input::Leaving);

@@ -12,6 +12,7 @@ mod suspension;
 mod timer;
 mod usage_saver;
 
+use std::collections::HashSet;
 use std::io;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -73,6 +74,8 @@ pub(crate) enum AgentCommand {
     Ping(Option<NodeId>),
     /// Forget a node that is gone, and report when the member list reflects that.
     Forget(NodeId, oneshot::Sender<()>),
+    /// Stop contacting the departed members at these addresses.
+    ForgetContacts(HashSet<SocketAddr>),
     /// Stop gossiping without leaving, and return the state.
     Suspend(oneshot::Sender<SuspendedState>),
     /// Continue from this state with a new boot ID, and report when the agent runs.
@@ -146,7 +149,8 @@ pub(crate) fn run(
     let address_detected = follows_routes(&agent.plan, agent.bound_address, address);
     if is_guess && address_detected {
         let state = agent.state.lock();
-        address = address_for_saved_peers(&agent.plan, address, state.peers.keys().copied());
+        let peers = state.peers.keys().chain(state.contacts.keys()).copied();
+        address = address_for_saved_peers(&agent.plan, address, peers);
     }
     let replaces_guess = |inherited: &SocketAddr| is_guess && inherited.port() == address.port();
     let address = agent.inherited_address.filter(replaces_guess).unwrap_or(address);

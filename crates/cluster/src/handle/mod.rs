@@ -173,10 +173,15 @@ impl Cluster {
         peers
     }
 
-    /// Omits the configured peers at `addresses` from [`Cluster::absent_peers`]. Unlike the effect
-    /// of [`Cluster::forget`], this does not expire.
+    /// Omits the configured peers at `addresses` from [`Cluster::absent_peers`], and stops
+    /// contacting departed members there. Unlike the effect of [`Cluster::forget`], this does not
+    /// expire.
     pub fn set_forgotten_seeds(&self, addresses: HashSet<SocketAddr>) {
-        *self.forgotten_seeds.lock() = addresses;
+        let mut forgotten = self.forgotten_seeds.lock();
+        if *forgotten != addresses {
+            forgotten.clone_from(&addresses);
+            self.send_command(AgentCommand::ForgetContacts(addresses));
+        }
     }
 
     /// The keyring in use, or `None` if gossip is plaintext.

@@ -1,5 +1,6 @@
 //! Maintains the state that persists across restarts.
 
+use std::collections::HashSet;
 use std::net::SocketAddr;
 use std::time::Instant;
 
@@ -15,11 +16,13 @@ use crate::state::State;
 pub(super) struct PersistedState {
     state: State,
     changed: bool,
+    /// The addresses of forgotten members, which are not kept as contacts.
+    forgotten: HashSet<SocketAddr>,
 }
 
 impl PersistedState {
     pub(super) fn new(state: State) -> Self {
-        PersistedState { state, changed: true }
+        PersistedState { state, changed: true, forgotten: HashSet::new() }
     }
 }
 
@@ -42,6 +45,7 @@ impl GossipMachine {
         for row in self.roster.rows().filter(|row| row.is_participant()) {
             state.peers.insert(row.identity.address, unix_ms);
         }
+        state.contacts.retain(|address, _| !state.peers.contains_key(address));
         state.departed = self.inactive_to_save(now);
         state.prune(unix_ms);
         state
@@ -49,6 +53,8 @@ impl GossipMachine {
 
     /// Schedules contact with the peers of the previous run, besides the seeds.
     pub(super) fn restore_peers(&mut self, now: Instant) {
+        let contacts = self.setup.state.contacts.keys().copied();
+        self.rejoin.restore_departed(now, contacts.filter(|peer| *peer != self.setup.address));
         for address in self.setup.state.peers.keys().filter(|peer| **peer != self.setup.address) {
             self.rejoin.record_lost(now, *address);
         }
@@ -68,13 +74,15 @@ impl GossipMachine {
     /// Updates the saved list of peers to contact after a restart when a member's state changes.
     pub(super) fn remember_peer(&mut self, now: Instant, event: &MemberChange) {
         let (address, unix_ms) = (event.identity.address, self.unix_ms(now));
-        let peers = &mut self.persisted.state.peers;
-        self.persisted.changed |= match event.state {
-            MemberState::Alive => peers.insert(address, unix_ms).is_none(),
-            // A peer that left is not contacted again.
-            MemberState::Left => peers.remove(&address).is_some(),
-            MemberState::Suspect | MemberState::Failed => false,
-        };
+        match event.state {
+            MemberState::Alive => {
+                let state = &mut self.persisted.state;
+                state.contacts.remove(&address);
+                self.persisted.changed |= state.peers.insert(address, unix_ms).is_none();
+            }
+            MemberState::Left => self.keep_as_contact(address, unix_ms),
+            MemberState::Suspect | MemberState::Failed => {}
+        }
         // Failed and departed members are persisted too.
         self.persisted.changed |= event.rejoined || !event.state.is_active();
     }
@@ -103,6 +111,7 @@ impl GossipMachine {
     pub(super) fn is_known_peer(&self, address: SocketAddr) -> bool {
         self.diagnostics.isolation.seeds().contains(&address)
             || self.persisted.state.peers.contains_key(&address)
+            || self.persisted.state.contacts.contains_key(&address)
             || self.roster.rows().any(|row| row.identity.address == address)
     }
 
@@ -111,15 +120,37 @@ impl GossipMachine {
         self.persisted.state.peers.len()
     }
 
-    /// Forgets a leaving peer, so that it is not contacted after a restart unless it rejoins.
-    pub(super) fn forget_peer(&mut self, actor: Actor) {
+    /// Stops counting a leaving peer toward the cluster's size, and keeps it as a contact.
+    pub(super) fn demote_leaving_peer(&mut self, actor: Actor) {
         let Some(row) = self.roster.row(actor) else { return };
-        self.forget_address(row.identity.address);
+        self.keep_as_contact(row.identity.address, self.unix_ms(self.schedule.last_input_at));
+    }
+
+    fn keep_as_contact(&mut self, address: SocketAddr, unix_ms: u64) {
+        if self.persisted.forgotten.contains(&address) {
+            self.forget_address(address);
+        } else {
+            self.persisted.changed |= self.persisted.state.demote_to_contact(address, unix_ms);
+        }
     }
 
     /// Removes `address` from the peers that are contacted after a restart.
     pub(super) fn forget_address(&mut self, address: SocketAddr) {
-        self.persisted.changed |= self.persisted.state.peers.remove(&address).is_some();
+        let PersistedState { state, changed, .. } = &mut self.persisted;
+        *changed |= state.peers.remove(&address).is_some();
+        *changed |= state.contacts.remove(&address).is_some();
+    }
+
+    /// Sets the addresses of all forgotten members, and drops the contacts among them. A contact can
+    /// be forgotten long after the member list has dropped it, and then gets no tombstone.
+    pub fn forget_contacts(&mut self, addresses: HashSet<SocketAddr>) {
+        for address in &addresses {
+            if self.persisted.state.contacts.remove(address).is_some() {
+                self.rejoin.remove_peer(*address);
+                self.persisted.changed = true;
+            }
+        }
+        self.persisted.forgotten = addresses;
     }
 
     /// Discards the saved generation (this node's start time as peers see it) because it came from

@@ -210,7 +210,7 @@ impl GossipMachine {
             }
             Record::Leaving(leaving) if leaving.actor == peer.actor => {
                 self.record_leaving(peer.actor);
-                self.forget_peer(peer.actor);
+                self.demote_leaving_peer(peer.actor);
                 self.schedule.roster_stale = true;
             }
             Record::PullMeta => {

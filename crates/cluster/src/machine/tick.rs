@@ -239,7 +239,7 @@ impl GossipMachine {
                 }
                 Record::Leaving(leaving) => {
                     self.schedule.roster_stale = true;
-                    self.forget_peer(leaving.actor);
+                    self.demote_leaving_peer(leaving.actor);
                     self.record_leaving(leaving.actor)
                 }
                 _ => false,

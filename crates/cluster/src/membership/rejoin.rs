@@ -6,10 +6,12 @@
 //!   four times as frequent, because a join takes eight datagrams and some may be lost.
 //! - With peers: contact the seeds that are not members after 1 s, 2 s, 4 s and so on, up to every
 //!   60 s, because a seed may belong to another partition of the cluster.
+//! - In the first hour, a node with peers contacts the peers that left before its start along with
+//!   the seeds, because a cluster that was shut down may have started again in several parts.
 //! - Lost peers: contact one every 2 s, or every 10 s after an hour.
 //! - With shared configuration: contact the seeds that have left or were lost every second.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -30,6 +32,8 @@ const LOST_PEER_INITIAL_DELAY: Duration = Duration::from_millis(500);
 const SLOW_LOST_PEER_INTERVAL: Duration = Duration::from_secs(10);
 /// Time after which a lost peer is contacted less often.
 const LOST_PEER_SLOWDOWN_AFTER: Duration = Duration::from_secs(3600);
+/// How long a node that has peers looks for the peers that left before its start.
+const DEPARTED_SEARCH_PERIOD: Duration = Duration::from_secs(3600);
 /// Maximum number of remembered lost peers. Beyond it, the oldest is dropped.
 const MAX_LOST_PEERS: usize = 256;
 /// Number of lost peers contacted in each round while alone.
@@ -57,6 +61,10 @@ pub struct RejoinSchedule {
     lost_peers: BTreeMap<SocketAddr, Instant>,
     /// Peers that have left, oldest first.
     departed_peers: VecDeque<SocketAddr>,
+    /// The `departed_peers` that left before this node started, and have not been seen since.
+    restored_peers: BTreeSet<SocketAddr>,
+    /// Until when the `restored_peers` are contacted although this node has peers.
+    search_until: Instant,
 }
 
 impl RejoinSchedule {
@@ -71,6 +79,8 @@ impl RejoinSchedule {
             next_former_seed_contact: now,
             lost_peers: BTreeMap::new(),
             departed_peers: VecDeque::new(),
+            restored_peers: BTreeSet::new(),
+            search_until: now,
         }
     }
 
@@ -109,6 +119,16 @@ impl RejoinSchedule {
     pub fn remove_peer(&mut self, address: SocketAddr) {
         self.lost_peers.remove(&address);
         self.departed_peers.retain(|departed| *departed != address);
+        self.restored_peers.remove(&address);
+    }
+
+    /// Records the peers that left before this node started.
+    pub fn restore_departed(&mut self, now: Instant, addresses: impl Iterator<Item = SocketAddr>) {
+        for address in addresses {
+            self.record_left(address);
+            self.restored_peers.insert(address);
+        }
+        self.search_until = now + DEPARTED_SEARCH_PERIOD;
     }
 
     /// Records a peer that left. It is contacted only while this node is alone.
@@ -162,6 +182,11 @@ impl RejoinSchedule {
                 .any(|since| now.duration_since(*since) < LOST_PEER_SLOWDOWN_AFTER);
             self.next_lost_contact =
                 now + if any_recent { LOST_PEER_INTERVAL } else { SLOW_LOST_PEER_INTERVAL };
+        }
+        let is_searching = !self.restored_peers.is_empty() && now < self.search_until;
+        if plan.contact_seeds && !self.alone && is_searching {
+            let restored = self.restored_peers.iter().copied();
+            plan.lost_peers.extend(restored.sample(rng, MAX_CONTACTS_PER_ROUND));
         }
         plan
     }
@@ -315,6 +340,18 @@ mod tests {
                 .lost_peers,
             []
         );
+    }
+
+    #[test]
+    fn node_with_peers_searches_restored_contacts_for_an_hour() {
+        let (start, address) = (now(), SocketAddr::from(([10, 0, 0, 1], 9)));
+        let mut schedule = RejoinSchedule::new(start);
+        schedule.restore_departed(start, [address].into_iter());
+        schedule.set_alone(start, false);
+        let contacts = run_schedule(&mut schedule, start, start + 2 * DEPARTED_SEARCH_PERIOD);
+        let seconds = seconds_matching(&contacts, |plan| plan.lost_peers == [address]);
+        assert_eq!((seconds.first(), seconds.last()), (Some(&1), Some(&3544)));
+        assert!(!schedule.has_recently_lost_peer(start));
     }
 
     #[test]

@@ -35,6 +35,9 @@ pub struct State {
     pub generation: u64,
     /// When each peer was last seen, in Unix milliseconds.
     pub peers: BTreeMap<SocketAddr, u64>,
+    /// When each peer that shut down gracefully was last seen, in Unix milliseconds. These peers are
+    /// contacted, but do not count toward the cluster's size.
+    pub contacts: BTreeMap<SocketAddr, u64>,
     /// Members that had failed or left.
     pub departed: DepartedMembers,
 }
@@ -70,14 +73,30 @@ impl State {
         live.map(|(peer, _)| *peer).filter(move |peer| *peer != own_address)
     }
 
-    /// Drops expired peers, then the least recently seen peers beyond `MAX_SAVED_PEERS`.
+    /// Drops the expired and the excess peers and contacts.
     pub fn prune(&mut self, unix_ms: u64) {
-        self.peers.retain(|_, last_seen| unix_ms.saturating_sub(*last_seen) < PEER_RETENTION_MS);
-        while self.peers.len() > MAX_SAVED_PEERS {
-            let oldest =
-                self.peers.iter().min_by_key(|(_, last_seen)| **last_seen).map(|(peer, _)| *peer);
-            oldest.map(|peer| self.peers.remove(&peer));
+        prune_addresses(&mut self.peers, unix_ms);
+        prune_addresses(&mut self.contacts, unix_ms);
+    }
+
+    /// Records that the peer at `address` has left. Returns whether it was a saved peer.
+    pub(crate) fn demote_to_contact(&mut self, address: SocketAddr, unix_ms: u64) -> bool {
+        if self.peers.remove(&address).is_none() {
+            return false;
         }
+        self.contacts.insert(address, unix_ms);
+        prune_addresses(&mut self.contacts, unix_ms);
+        true
+    }
+}
+
+/// Drops expired addresses, then the least recently seen ones beyond `MAX_SAVED_PEERS`.
+fn prune_addresses(addresses: &mut BTreeMap<SocketAddr, u64>, unix_ms: u64) {
+    addresses.retain(|_, last_seen| unix_ms.saturating_sub(*last_seen) < PEER_RETENTION_MS);
+    while addresses.len() > MAX_SAVED_PEERS {
+        let oldest =
+            addresses.iter().min_by_key(|(_, last_seen)| **last_seen).map(|(peer, _)| *peer);
+        oldest.map(|peer| addresses.remove(&peer));
     }
 }
 
@@ -94,7 +113,9 @@ mod tests {
         for n in 0..=MAX_SAVED_PEERS as u16 {
             state.peers.insert(address(100 + n), now - u64::from(n));
         }
+        state.contacts = state.peers.clone();
         state.prune(now);
+        assert_eq!(state.contacts, state.peers);
         assert_eq!(state.peers.len(), MAX_SAVED_PEERS);
         assert!(!state.peers.contains_key(&address(1)));
         assert!(!state.peers.contains_key(&address(100 + MAX_SAVED_PEERS as u16)));

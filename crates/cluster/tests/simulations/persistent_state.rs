@@ -1,15 +1,19 @@
 //! A node's persistent state (its ID, used generations and known peers), in virtual time and on a
 //! real disk.
 
+use std::net::SocketAddr;
+use std::ops::Range;
 use std::time::Duration;
 
 use tidegate_base::common::Endpoint;
+use tidegate_cluster::machine::Input;
 use tidegate_cluster::{Cluster, ClusterDeps, ClusterError, MemberState};
 use tidegate_test_support::wait::block_until;
 
 use crate::fabric::{Disk, EPOCH_MS, Fabric, LAN};
 use crate::loopback::{member_states, no_dns, plan, start};
 use crate::size::cases;
+use crate::versions::NodeVersion;
 
 const SECOND: Duration = Duration::from_secs(1);
 const DAY_MS: i64 = 24 * 3600 * 1000;
@@ -163,7 +167,7 @@ fn node_rejoins_through_saved_peers_when_seeds_are_gone() {
 }
 
 #[test]
-fn saves_failed_peers_but_not_peers_that_left() {
+fn saves_failed_peers_as_members_and_peers_that_left_as_contacts() {
     let mut fabric = Fabric::new(23, LAN);
     for _ in 0..3 {
         fabric.add_host();
@@ -171,7 +175,7 @@ fn saves_failed_peers_but_not_peers_that_left() {
     fabric.hosts[0].disk = Some(Disk::default());
     (0..3).for_each(|node| fabric.start(node));
     fabric.run_until("the views converge", 5 * SECOND, Fabric::has_converged);
-    fabric.input(1, tidegate_cluster::machine::Input::Leave);
+    fabric.input(1, Input::Leave);
     fabric.run(SECOND);
     fabric.kill(1);
     fabric.kill(2);
@@ -183,6 +187,62 @@ fn saves_failed_peers_but_not_peers_that_left() {
     let saved_peers: Vec<_> =
         fabric.hosts[0].disk.as_ref().unwrap().state.peers.keys().copied().collect();
     assert_eq!(saved_peers, [fabric.hosts[2].source]);
+    assert_eq!(saved_contacts(&fabric, 0), [fabric.hosts[1].source]);
+}
+
+fn saved_contacts(fabric: &Fabric, node: usize) -> Vec<SocketAddr> {
+    fabric.hosts[node].disk.as_ref().unwrap().state.contacts.keys().copied().collect()
+}
+
+/// A cluster with state directories, whose only seed is node 0.
+fn cluster_with_disks(nodes: usize) -> Fabric {
+    let mut fabric = Fabric::new(24, LAN);
+    fabric.versions = &[NodeVersion::Current];
+    fabric.with_disks = true;
+    fabric.with_nodes(nodes)
+}
+
+/// Shuts `nodes` down together, and waits until no member list would include them.
+fn shut_down(fabric: &mut Fabric, nodes: Range<usize>) {
+    for input in [Input::Leaving, Input::Leave] {
+        nodes.clone().for_each(|node| fabric.input(node, input.clone()));
+        fabric.run(SECOND);
+    }
+    nodes.for_each(|node| fabric.kill(node));
+    fabric.run(900 * SECOND);
+}
+
+#[test]
+fn nodes_that_stopped_together_find_each_other_without_the_seed() {
+    let mut fabric = cluster_with_disks(3);
+    shut_down(&mut fabric, 0..3);
+    (1..3).for_each(|node| fabric.start(node));
+    fabric.run_until("the nodes meet", 2 * SECOND, Fabric::has_converged);
+    fabric.run(SECOND);
+    assert_eq!(fabric.machine(1).saved_peers(), [fabric.hosts[2].source]);
+    assert_eq!(saved_contacts(&fabric, 1), [fabric.hosts[0].source]);
+}
+
+#[test]
+fn parts_of_a_stopped_cluster_merge_without_the_seed() {
+    let mut fabric = cluster_with_disks(5);
+    shut_down(&mut fabric, 0..5);
+    fabric.partition(&[1, 2], &[3, 4]);
+    (1..5).for_each(|node| fabric.start(node));
+    fabric.run(20 * SECOND);
+    fabric.heal();
+    fabric.run_until("the parts merge", 90 * SECOND, Fabric::has_converged);
+}
+
+#[test]
+fn forgotten_contact_is_dropped() {
+    let mut fabric = cluster_with_disks(3);
+    shut_down(&mut fabric, 2..3);
+    let address = fabric.hosts[2].source;
+    assert_eq!(saved_contacts(&fabric, 0), [address]);
+    fabric.hosts[0].machine.as_mut().unwrap().forget_contacts([address].into());
+    fabric.run(SECOND);
+    assert_eq!(saved_contacts(&fabric, 0), []);
 }
 
 #[test]

@@ -4,6 +4,7 @@
 //! a power failure leaves either the old or the new version. An unreadable file is moved aside for
 //! inspection, and the node starts without it.
 
+use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, Read as _};
 use std::net::SocketAddr;
@@ -71,6 +72,8 @@ struct StateFile {
     saved_ms: u64,
     generation: u64,
     peers: Vec<SavedPeer>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    contacts: Vec<SavedPeer>,
     #[serde(default)]
     gone: DepartedMembers,
     #[serde(default, rename = "acts")]
@@ -252,14 +255,14 @@ fn read_bounded(file: &Path) -> io::Result<Vec<u8>> {
 
 fn encode(saved: &SavedState) -> io::Result<Vec<u8>> {
     let now = time::unix_ms();
-    let peers = &saved.state.peers;
     let content = StateFile {
         version: FORMAT_VERSION,
         node_id: saved.node.to_string(),
         saved_at: time::rfc3339(now),
         saved_ms: now,
         generation: saved.state.generation,
-        peers: peers.iter().map(|(&address, &seen_ms)| SavedPeer { address, seen_ms }).collect(),
+        peers: SavedPeer::list(&saved.state.peers),
+        contacts: SavedPeer::list(&saved.state.contacts),
         gone: saved.state.departed.clone(),
         overrides: SavedOverrides::from_rows(&saved.overrides),
     };
@@ -306,8 +309,12 @@ impl SavedState {
         let content: StateFile = serde_json::from_slice(text).map_err(|error| error.to_string())?;
         let node = u64::from_str_radix(&content.node_id, 16).ok().filter(|node| *node != 0);
         let node = node.ok_or_else(|| format!("`{}` is not a node ID", content.node_id))?;
-        let peers = content.peers.iter().map(|peer| (peer.address, peer.seen_ms)).collect();
-        let mut state = State { generation: content.generation, peers, departed: content.gone };
+        let mut state = State {
+            generation: content.generation,
+            peers: SavedPeer::by_address(&content.peers),
+            contacts: SavedPeer::by_address(&content.contacts),
+            departed: content.gone,
+        };
         let now = time::unix_ms();
         state.prune(now);
         let overrides =
@@ -323,6 +330,16 @@ impl SavedState {
             self.overrides.extend(recent.overrides);
         }
         self
+    }
+}
+
+impl SavedPeer {
+    fn list(peers: &BTreeMap<SocketAddr, u64>) -> Vec<SavedPeer> {
+        peers.iter().map(|(&address, &seen_ms)| SavedPeer { address, seen_ms }).collect()
+    }
+
+    fn by_address(peers: &[SavedPeer]) -> BTreeMap<SocketAddr, u64> {
+        peers.iter().map(|peer| (peer.address, peer.seen_ms)).collect()
     }
 }
 

@@ -7,9 +7,10 @@ use crate::overrides::Stamp;
 
 fn sample_state() -> SavedState {
     let peers = [("10.0.0.2:9090".parse().unwrap(), 4_000_000_000_000)].into();
+    let contacts = [("10.0.0.3:9090".parse().unwrap(), 4_000_000_000_000)].into();
     SavedState {
         node: NodeId(7),
-        state: State { generation: 1_800_000_000_000, peers, ..State::default() },
+        state: State { generation: 1_800_000_000_000, peers, contacts, ..State::default() },
         overrides: Vec::new(),
     }
 }
