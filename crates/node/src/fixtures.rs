@@ -41,6 +41,7 @@ pub(crate) fn node(name: &str) -> Arc<NodeHandles> {
         state_changes: Default::default(),
         peers: PeerClient::new(name.into(), None),
         cluster: None,
+        standalone_store: None,
     })
 }
 

@@ -5,6 +5,7 @@ mod backend_limit;
 mod cluster;
 mod mixed;
 mod round_trip;
+mod standalone;
 mod state;
 mod writer;
 

@@ -86,6 +86,17 @@ impl UpgradableNode {
         self.process_group = Some(self.node.relaunch_with(command));
     }
 
+    /// Kills all processes, starts the installed binary, and waits until the node is ready.
+    pub(crate) fn crash_and_restart(&mut self) {
+        self.kill_process_group();
+        // After an upgrade, the node is no child of this process, so it cannot be awaited.
+        let lock = fs::File::open(self.path("state/lock")).unwrap();
+        wait_until("the node has exited", TIMEOUT, || lock.try_lock().ok());
+        lock.unlock().unwrap();
+        self.spawn(Command::new);
+        self.wait_ready();
+    }
+
     fn kill_process_group(&mut self) {
         let Some(group) = self.process_group.take() else { return };
         // SAFETY: killpg takes no pointers. The group's leader has not been reaped, so its ID is valid.

@@ -52,6 +52,25 @@ fn bans_drains_and_added_backends_carry_over() {
 
 #[test]
 #[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+fn overrides_are_saved_after_a_failed_and_a_successful_upgrade() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
+    let (backend, web) = (Backend::echo("b"), free_loopback_addr());
+    let rule = format!("{{ listen: '{web}', backends: ['{}'] }}", backend.address());
+    let mut node = UpgradableNode::start("n", &format!("state_dir: state\nrules: [{rule}]"));
+    node.install_script("exit 1");
+    node.command("upgrade").unwrap_err();
+    assert_eq!(node.command("ban 192.0.2.1").unwrap(), "192.0.2.1 is banned permanently\n");
+    node.install(&binary());
+    // This connection keeps the old process running.
+    let _held = EchoConnection::open(web).unwrap();
+    node.upgrade();
+    assert_eq!(node.command("ban 192.0.2.2").unwrap(), "192.0.2.2 is banned permanently\n");
+    node.crash_and_restart();
+    assert_eq!(node.status()["bans"], 2);
+}
+
+#[test]
+#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
 fn tls_sessions_resume_in_the_new_process() {
     let Some(_permit) = acquire_permit(&[Requirement::Tool("openssl", "openssl")]) else { return };
     let (certs, backend, web) = (Certs::generate(), Backend::http("b"), free_loopback_addr());

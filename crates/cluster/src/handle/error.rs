@@ -55,6 +55,6 @@ pub enum ClusterError {
     #[error(transparent)]
     State(#[from] DirLockedError),
     /// A thread cannot be started.
-    #[error("cannot start the gossip thread: {0}")]
+    #[error("cannot start the thread for gossip or saved state: {0}")]
     Thread(io::Error),
 }

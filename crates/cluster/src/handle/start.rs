@@ -16,7 +16,7 @@ use tokio::sync::{Notify, Semaphore};
 
 use super::{Cluster, ClusterError};
 use crate::agent::status::{AgentStatus, PublishedVotes};
-use crate::agent::{Agent, AgentCommand, InheritedIdentity, random_u64, run};
+use crate::agent::{Agent, AgentCommand, InheritedIdentity, run};
 use crate::calls::MAX_CONCURRENT_CALLS;
 use crate::handle::deps::ClusterDeps;
 use crate::limits::deferred_wakeup::WorkSignal;
@@ -24,7 +24,7 @@ use crate::limits::owner_client::RequestQueue;
 use crate::limits::usage_store::UsageStore;
 use crate::overrides::Overrides;
 use crate::plan::{ClusterPlan, SyncAddress};
-use crate::state::{State, StateDir, StateWriter};
+use crate::state::{State, StateDir, StateWriter, new_node_id};
 use crate::transport::public_ip::is_public;
 
 /// Target of this file's events, which `log.level` selects.
@@ -234,10 +234,6 @@ fn load_state(
 ) -> Result<LoadedState, ClusterError> {
     let (inherited_node, inherited_lock) =
         inherited.map_or((None, None), |identity| (identity.node, identity.state_lock));
-    let new_node_id = || -> Result<NodeId, ClusterError> {
-        // Setting one bit ensures that the ID is never 0, which is not a valid node ID.
-        Ok(NodeId((random_u64().map_err(ClusterError::Thread)? | 1).rotate_left(17)))
-    };
     let Some(path) = &plan.state_dir else {
         tracing::info!(
             target: LOG,
@@ -245,7 +241,7 @@ fn load_state(
              finds the cluster only through its seeds, and bans and other overrides are \
              lost if all nodes are down at the same time"
         );
-        let node = inherited_node.map_or_else(new_node_id, Ok)?;
+        let node = inherited_node.map_or_else(new_node_id, Ok).map_err(ClusterError::Thread)?;
         return Ok(LoadedState {
             node,
             state: State::default(),
@@ -263,9 +259,9 @@ fn load_state(
         None => match dir.read() {
             Some(saved) => {
                 overrides.merge(time::now(), &saved.overrides);
-                (saved.node, saved.state)
+                (saved.node, State { is_standalone: false, ..saved.state })
             }
-            None => (new_node_id()?, State::default()),
+            None => (new_node_id().map_err(ClusterError::Thread)?, State::default()),
         },
     };
     tracing::debug!(

@@ -1,4 +1,4 @@
-//! State that persists across restarts in `cluster.state_dir`: the node ID, the highest generation
+//! State that persists across restarts in `state_dir`: the node ID, the highest generation
 //! used, known peers, departed members, and the cluster's overrides.
 //!
 //! ```text
@@ -10,17 +10,22 @@
 
 mod dir;
 mod loss;
+mod standalone;
 mod writer;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::net::SocketAddr;
 
 pub use dir::{DirLockedError, SavedState, StateDir};
 pub use loss::{WatchedFile, set_aside};
 use serde::{Deserialize, Serialize};
+pub use standalone::StandaloneStore;
+use tidegate_base::common::NodeId;
 pub(crate) use writer::OverrideSaver;
 pub use writer::{StateWriter, WriterStatus};
 
+use crate::agent::random_u64;
 use crate::wire::records::InactiveMember;
 
 /// Maximum number of remembered peers. Beyond it, the least recently seen are dropped.
@@ -40,6 +45,8 @@ pub struct State {
     pub contacts: BTreeMap<SocketAddr, u64>,
     /// Members that had failed or left.
     pub departed: DepartedMembers,
+    /// Whether the node has no `cluster` section.
+    pub is_standalone: bool,
 }
 
 /// A snapshot of the members that had failed or left.
@@ -52,6 +59,12 @@ pub struct DepartedMembers {
 }
 
 impl State {
+    /// Whether another node could have changed the overrides since this state was saved.
+    fn has_other_members(&self) -> bool {
+        let knows_peers = !self.known_peers(&[]).is_empty() || !self.contacts.is_empty();
+        knows_peers && !self.is_standalone
+    }
+
     /// The gossip addresses of the `seeds` and of all saved members, unless they were forgotten.
     pub fn known_peers(&self, seeds: &[SocketAddr]) -> BTreeSet<SocketAddr> {
         let mut known = BTreeSet::from_iter(seeds.iter().copied());
@@ -88,6 +101,12 @@ impl State {
         prune_addresses(&mut self.contacts, unix_ms);
         true
     }
+}
+
+/// Returns a random node ID.
+pub(crate) fn new_node_id() -> io::Result<NodeId> {
+    // Setting one bit ensures that the ID is never 0, which is not a valid node ID.
+    Ok(NodeId((random_u64()? | 1).rotate_left(17)))
 }
 
 /// Drops expired addresses, then the least recently seen ones beyond `MAX_SAVED_PEERS`.

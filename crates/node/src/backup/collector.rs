@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tidegate_admin::generate_token;
 use tidegate_base::common::file::source_path::SourcePath;
 use tidegate_base::common::{Actor, NodeId, NodeName, time, version};
-use tidegate_cluster::overrides::{OverrideStore, OverrideValue, Overrides};
+use tidegate_cluster::overrides::Overrides;
 use tidegate_cluster::state::{SavedState, State};
 use tidegate_cluster::transport::keyring::Keyring;
 use tidegate_cluster::{MemberState, MemberView};
@@ -178,13 +178,8 @@ impl Collector {
             output.write(move |archive| archive.add(&name, text.as_bytes())).await?;
         }
         let overrides = self.overrides.rows(time::now());
-        if self.node.cluster.is_some() {
-            let saved = SavedState { node: PLACEHOLDER_NODE, state: State::default(), overrides };
-            output.write(move |archive| archive.add(OVERRIDES, &saved.encode()?)).await?;
-        } else if self.overrides.with_store(has_operator_overrides) {
-            output.warn("a standalone node does not save its bans and other overrides".to_owned());
-        }
-        Ok(())
+        let saved = SavedState { node: PLACEHOLDER_NODE, state: State::default(), overrides };
+        output.write(move |archive| archive.add(OVERRIDES, &saved.encode()?)).await
     }
 
     async fn add_credentials(&self, output: &Output) -> io::Result<()> {
@@ -324,12 +319,4 @@ fn token_text(
         return Some(generate_token() + "\n");
     }
     token.as_ref().map(|token| format!("{token}\n"))
-}
-
-/// Whether `store` has an override other than the choice of an active backend, which a standalone
-/// node saves in a file of its own.
-fn has_operator_overrides(store: &OverrideStore) -> bool {
-    store.iter().any(|(key, register)| {
-        key.pool_of_choice().is_none() && !matches!(register.value.value, OverrideValue::Lifted)
-    })
 }

@@ -36,8 +36,7 @@ pub struct Contents {
     /// The referenced files, by their paths in the configuration's directory.
     pub files: BTreeMap<PathBuf, Vec<u8>>,
     state_files: BTreeMap<PathBuf, Vec<u8>>,
-    /// `None` for a standalone node.
-    overrides: Option<Vec<OverrideRow>>,
+    overrides: Vec<OverrideRow>,
     credentials: Import,
     usage: UsageFile,
 }
@@ -62,7 +61,7 @@ impl Contents {
             secrets: Vec::new(),
             files: BTreeMap::new(),
             state_files: BTreeMap::new(),
-            overrides: None,
+            overrides: Vec::new(),
             credentials: Import::default(),
             usage: UsageFile::default(),
         };
@@ -97,10 +96,14 @@ impl Contents {
     pub fn write_state(&mut self, dir: &Path) -> io::Result<()> {
         let mut files = std::mem::take(&mut self.state_files);
         files.insert(USAGE.name.into(), std::mem::take(&mut self.usage).finish());
-        if let Some(overrides) = self.overrides.take() {
-            let node = NodeId(rand::random::<u64>().max(1));
-            let saved = SavedState { node, state: State::default(), overrides };
-            files.insert(NODE_STATE.name.into(), saved.encode()?);
+        let is_standalone = self.manifest.address.is_none();
+        let saved = SavedState {
+            node: NodeId(rand::random::<u64>().max(1)),
+            state: State { is_standalone, ..State::default() },
+            overrides: std::mem::take(&mut self.overrides),
+        };
+        files.insert(NODE_STATE.name.into(), saved.encode()?);
+        if !is_standalone {
             let Manifest { id, created_ms, node_ids, members, .. } = &self.manifest;
             // The restore must rank after any that the backup descends from, even with a slow clock.
             let restored_ms = time::unix_ms().max(*created_ms);
@@ -120,7 +123,7 @@ impl Contents {
 
     fn add(&mut self, name: &str, bytes: Vec<u8>) -> Result<(), String> {
         match name.split_once('/').unwrap_or((name, "")) {
-            (OVERRIDES, "") => self.overrides = Some(SavedState::decode_backup(&bytes)?.overrides),
+            (OVERRIDES, "") => self.overrides = SavedState::decode_backup(&bytes)?.overrides,
             (SECRETS_DIR, name) => {
                 let secret = Secret::ALL.into_iter().find(|secret| secret.file_name() == name);
                 self.secrets.push((secret.ok_or(UNEXPECTED)?, bytes));

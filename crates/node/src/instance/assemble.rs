@@ -9,6 +9,7 @@ use tidegate_base::common::{Actor, BootId, NodeId, drain_signal, time};
 use tidegate_base::health::NoVotes;
 use tidegate_cluster::machine::MachineDeps;
 use tidegate_cluster::overrides::Overrides;
+use tidegate_cluster::state::StandaloneStore;
 use tidegate_cluster::{Cluster, ClusterDeps, PeerRequest, PeerRequestSender};
 use tidegate_config::Plan;
 use tidegate_http::balancing::sticky_cookie::CookieKeys;
@@ -67,7 +68,7 @@ pub(super) async fn assemble(
     let name = plan.cluster.as_ref().map_or("local".into(), |cluster| cluster.node_name.clone());
     let overrides = Overrides::new(new_writer_id(), &name);
     let inherited = takeover.map(|from| from.inherit(&overrides, &rule_deps.tickets));
-    let inherited = inherited.transpose().map_err(BootError::Takeover)?;
+    let mut inherited = inherited.transpose().map_err(BootError::Takeover)?;
     let predecessor = takeover.map(|takeover| Predecessor {
         record: takeover.owner_record(),
         has_overrides: !overrides.rows(time::now()).is_empty(),
@@ -83,6 +84,12 @@ pub(super) async fn assemble(
     let plan = &config.boot_plan;
     let (tls_stream_sender, tls_streams) = peer_channels::connection_queue();
     let (query_sender, queries) = PeerRequestSender::channel();
+    let standalone_store = match &plan.acme.state_dir {
+        Some(dir) if plan.cluster.is_none() => {
+            Some(StandaloneStore::open(dir, &overrides, inherited.take())?)
+        }
+        _ => None,
+    };
     let cluster = plan.cluster.clone().map(|cluster| {
         let deps = ClusterDeps {
             machine: machine_deps(&rule_deps, &stores, &overrides),
@@ -135,6 +142,7 @@ pub(super) async fn assemble(
             phase,
             config,
             cluster,
+            standalone_store,
         }),
         overrides,
         sockets,

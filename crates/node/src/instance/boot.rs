@@ -200,9 +200,9 @@ impl Node {
             wait_for_peers(|| cluster.startup_sync()).await;
             self.serving.bans.publish_bans();
             self.services.start(&self.tasks, Startup::Joined).await;
-            Box::pin(self.changes.moved_pools.inherit_overrides_at_startup()).await;
         }
         if takeover.is_none() {
+            Box::pin(self.changes.moved_pools.inherit_overrides_at_startup()).await;
             self.changes.moved_pools.inherit_choices_at_startup();
         }
         self.features.quic_resets.update_reset_policy();

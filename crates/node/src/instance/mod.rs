@@ -39,6 +39,15 @@ pub struct Node {
     stores: Stores,
 }
 
+impl Drop for Node {
+    fn drop(&mut self) {
+        // An aborted task can keep the handles for a moment, but the next node needs the lock.
+        if let Some(store) = &self.core.node.standalone_store {
+            store.close();
+        }
+    }
+}
+
 impl Node {
     fn connect(core: Core, stores: Stores) -> Node {
         let serving = Serving::connect(&core, &stores);

@@ -104,6 +104,9 @@ impl NodeMetrics {
             files.push(cluster.metrics().state_writes);
             files.extend(cluster.usage_writes().map(|writes| (writes.written(), writes.errors())));
         }
+        if let Some(store) = &self.node.standalone_store {
+            files.push((store.status().written(), store.status().errors()));
+        }
         let written: u64 = files.iter().map(|(written, _)| written).sum();
         let failed: u64 = files.iter().map(|(_, failed)| failed).sum();
         for (result, count) in [("written", written), ("failed", failed)] {

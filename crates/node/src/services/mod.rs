@@ -22,6 +22,7 @@ pub(crate) mod purges;
 pub(crate) mod quic;
 pub(crate) mod readiness;
 pub(crate) mod span_export;
+mod standalone_overrides;
 pub(crate) mod standalone_usage;
 pub(crate) mod tickets;
 pub(crate) mod webhooks;

@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use tidegate_base::common::NodeName;
 use tidegate_base::common::events::EventSink;
-use tidegate_cluster::Cluster;
+use tidegate_cluster::overrides::OverrideKey;
+use tidegate_cluster::state::StandaloneStore;
+use tidegate_cluster::{Cluster, InheritedIdentity};
 
 use super::{ActiveConfig, Phase, Ticks};
 use crate::peers::peer_calls::PeerClient;
@@ -24,4 +26,25 @@ pub(crate) struct NodeHandles {
     pub(crate) peers: PeerClient,
     /// `None` on a standalone node.
     pub(crate) cluster: Option<Arc<Cluster>>,
+    /// `None` in a cluster, and without `state_dir`.
+    pub(crate) standalone_store: Option<Arc<StandaloneStore>>,
+}
+
+impl NodeHandles {
+    /// Waits until the overrides of `keys` are in `state_dir`, if there is one.
+    pub(crate) async fn save_overrides(&self, keys: Vec<OverrideKey>) -> Result<(), String> {
+        match (&self.cluster, &self.standalone_store) {
+            (Some(cluster), _) => cluster.save_overrides(keys).await,
+            (None, Some(store)) => store.save_overrides(keys).await,
+            (None, None) => Ok(()),
+        }
+    }
+
+    /// The identity and the lock of `state_dir` for the new process of an upgrade.
+    pub(crate) fn identity_for_successor(&self) -> Option<InheritedIdentity> {
+        match &self.cluster {
+            Some(cluster) => Some(cluster.identity_for_successor()),
+            None => self.standalone_store.as_deref().map(StandaloneStore::identity_for_successor),
+        }
+    }
 }

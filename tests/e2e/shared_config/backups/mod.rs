@@ -273,17 +273,24 @@ fn usage_is_not_missing_if_the_absent_nodes_have_none() {
 
 #[test]
 #[ignore = "needs root"]
-fn standalone_node_warns_only_about_overrides_that_it_does_not_save() {
+fn backup_of_a_standalone_node_restores_its_overrides() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = Site::start(0);
-    let node = site.add_configured_host();
-    start_standalone(node, &rules(81, "    balance: active_standby\n"));
-    let is_saved = || node.state_path("active-backends.json").exists().then_some(());
-    wait_until_with_message(TIMEOUT, paced(is_saved), || "no backend is chosen".to_owned());
-    let warns = || node.run("backup backup.tar.gz").expect(true, &[]).contains("does not save");
-    assert!(!warns());
-    node.run("ban 203.0.113.1").expect(true, &[]);
-    assert!(warns());
+    let old = site.add_configured_host();
+    start_standalone(old, &rules(81, "    balance: active_standby\n"));
+    old.wait_for(|status| status["active_backends"].is_object());
+    for command in ["ban 203.0.113.1", "backend add 10.0.0.254:82", "backup backup.tar.gz"] {
+        let output = old.run(command).expect(true, &[]);
+        assert!(!output.contains("will be lost") && !output.contains("does not save"), "{output}");
+    }
+    old.kill();
+
+    let new = site.add_host();
+    restore(new, "--no-start").expect(true, &[]);
+    new.start();
+    new.wait_for(|status| status["ready"] == true);
+    new.run("bans").expect(true, &["203.0.113.1"]);
+    new.run("status").expect(true, &["10.0.0.254:82", "standalone"]);
 }
 
 #[test]

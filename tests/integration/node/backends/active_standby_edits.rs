@@ -208,3 +208,28 @@ async fn restart_of_a_cluster_node_keeps_the_choice_despite_a_new_name_and_backe
     let config = cluster + &rule("renamed", host, &[first, second, third]);
     connect_all(&[TestNode::start(host, &config).await], second).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn adding_cluster_keeps_the_choice_from_either_file() {
+    // Version 0.7.0 writes no `state.json` on a standalone node.
+    for missing in ["active-backends.json", "state.json"] {
+        let (first, second) = (Server::start().await, Server::start().await);
+        let dir = tempfile::tempdir().unwrap();
+        let config =
+            |host| format!("state_dir: {:?}\n{}", dir.path(), rule("db", host, &[&first, &second]));
+        let host = unique_host();
+        let nodes = [TestNode::start(host, &config(host)).await];
+        fail_over(&nodes, &first, &second).await;
+        wait_until("the second choice is saved", || async {
+            let saved = std::fs::read_to_string(dir.path().join("active-backends.json"));
+            saved.is_ok_and(|text| text.contains("\"version\":2"))
+        })
+        .await;
+        drop(nodes);
+        std::fs::remove_file(dir.path().join(missing)).unwrap();
+
+        let host = unique_host();
+        let cluster = format!("cluster: {{ bind_addr: '{host}:9090' }}\n");
+        connect_all(&[TestNode::start(host, &(cluster + &config(host))).await], &second).await;
+    }
+}

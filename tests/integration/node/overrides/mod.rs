@@ -7,6 +7,7 @@ mod routes;
 mod site;
 mod split_renames;
 pub(super) mod splits;
+mod standalone;
 mod upstream_commands;
 
 use std::net::{Ipv4Addr, SocketAddr};

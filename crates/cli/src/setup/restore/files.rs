@@ -49,7 +49,13 @@ impl<'a> Destination<'a> {
     }
 
     pub(super) fn has_state(&self) -> bool {
-        ITEMS.iter().any(|item| item.scope != Scope::Host && item.path(&self.state_dir).exists())
+        let dir = &self.state_dir;
+        let mut items = ITEMS.iter().filter(|item| item.scope != Scope::Host);
+        // Every standalone node writes these two files, even if it has nothing to save.
+        let is_unused = StateDir::has_never_joined(dir)
+            && StateDir::peek(dir).is_some_and(|saved| saved.overrides.is_empty());
+        let ignored: &[_] = if is_unused { &[registry::NODE_STATE, registry::POOLS] } else { &[] };
+        items.any(|item| !ignored.contains(item) && item.path(dir).exists())
     }
 
     pub(super) fn write(
@@ -60,8 +66,13 @@ impl<'a> Destination<'a> {
         let state_dir = self.state_dir.display();
         reject_link(&LOCK.path(&self.state_dir)).map_err(failed)?;
         // The lock also keeps a node from starting with only some of the files.
-        let _lock = StateDir::open(&self.state_dir)
-            .map_err(|_| failed(format!("a running node uses {state_dir}; stop it first")))?;
+        let mut lock = StateDir::open(&self.state_dir);
+        // The package starts a node when it is installed, and that node has the directory.
+        if lock.is_err() && service::stop_placeholder(self.file) {
+            lock = StateDir::open(&self.state_dir);
+        }
+        let _lock =
+            lock.map_err(|_| failed(format!("a running node uses {state_dir}; stop it first")))?;
         let previous =
             self.replace_state(backup).map_err(|error| write_error(&self.state_dir, error))?;
         let note = previous.map(|dir| format!("; moved the previous state to {}", dir.display()));

@@ -40,8 +40,8 @@ pub(super) fn check_former_members(manifest: &Manifest) -> Result<(), CliError> 
     )))
 }
 
-/// Fails if a standalone node runs the configuration in `file`. Unlike a member of a cluster, such
-/// a node does not lock its `state_dir`.
+/// Fails if a standalone node runs the configuration in `file`. In version 0.7.0, such a node does
+/// not lock its `state_dir`.
 pub(super) fn check_local_node(file: &Path) -> Result<(), CliError> {
     let Ok(OfflinePlan { plan, .. }) = OfflinePlan::load(file) else { return Ok(()) };
     let admin = plan.admin.listen;

@@ -70,6 +70,11 @@ pub(super) fn allow_floating_ips() -> Result<(), CliError> {
     systemctl(&["daemon-reload"])
 }
 
+/// Stops the service if it runs the placeholder in `file`. Returns whether it did.
+pub(super) fn stop_placeholder(file: &Path) -> bool {
+    runs(file) && !is_edited(file) && systemctl(&["stop", "tidegate"]).is_ok()
+}
+
 /// Enables and restarts the service, and waits until the node has reached `goal`.
 pub(super) fn restart(goal: Goal) -> Result<(), CliError> {
     // The file of a restored node may have unsafe settings.

@@ -35,9 +35,7 @@ const MAX_FILE_SIZE: u64 = 64 << 20;
 
 /// The directory is locked by another running node.
 #[derive(Debug, thiserror::Error)]
-#[error(
-    "`cluster.state_dir` {0} is used by another running node: give each node a directory of its own"
-)]
+#[error("`state_dir` {0} is used by another running node: give each node a directory of its own")]
 pub struct DirLockedError(PathBuf);
 
 /// An open state directory, locked for the life of this value.
@@ -70,6 +68,8 @@ struct StateFile {
     saved_at: String,
     /// When the file was written, in Unix milliseconds.
     saved_ms: u64,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    standalone: bool,
     generation: u64,
     peers: Vec<SavedPeer>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -111,7 +111,7 @@ impl StateDir {
     /// Another process holds the lock.
     pub fn open(path: &Path) -> Result<StateDir, DirLockedError> {
         if let Err(error) = DirBuilder::new().recursive(true).mode(0o700).create(path) {
-            tracing::error!(target: LOG_TARGET, path = %path.display(), %error, "cannot create `cluster.state_dir`");
+            tracing::error!(target: LOG_TARGET, path = %path.display(), %error, "cannot create `state_dir`");
         }
         let lock = private_file_options().open(path.join(LOCK_FILE)).and_then(|file| {
             match file.try_lock() {
@@ -124,7 +124,7 @@ impl StateDir {
             Ok(Some(lock)) => Some(lock),
             Ok(None) => return Err(DirLockedError(path.to_owned())),
             Err(error) => {
-                tracing::error!(target: LOG_TARGET, path = %path.display(), %error, "cannot lock `cluster.state_dir`");
+                tracing::error!(target: LOG_TARGET, path = %path.display(), %error, "cannot lock `state_dir`");
                 None
             }
         };
@@ -195,6 +195,13 @@ impl StateDir {
         Some(read_valid(&path.join(STATE_FILE))?.with_recent(recent))
     }
 
+    /// Whether only standalone nodes have used the directory at `path`.
+    pub fn has_never_joined(path: &Path) -> bool {
+        // Every member of a cluster saves a generation.
+        read_valid(&path.join(STATE_FILE))
+            .is_some_and(|saved| saved.state.is_standalone && saved.state.generation == 0)
+    }
+
     /// Renames an unreadable state file so that it can be inspected, and logs the `reason`.
     fn quarantine_file(&self, reason: &str) {
         let file = self.path.join(STATE_FILE);
@@ -260,6 +267,7 @@ fn encode(saved: &SavedState) -> io::Result<Vec<u8>> {
         node_id: saved.node.to_string(),
         saved_at: time::rfc3339(now),
         saved_ms: now,
+        standalone: saved.state.is_standalone,
         generation: saved.state.generation,
         peers: SavedPeer::list(&saved.state.peers),
         contacts: SavedPeer::list(&saved.state.contacts),
@@ -297,7 +305,7 @@ impl SavedState {
         SavedState::decode_within(text, Duration::MAX)
     }
 
-    /// Discards the overrides if the file is older than `max_age`.
+    /// Discards the overrides if the file is older than `max_age`, and a peer may have lifted them.
     fn decode_within(text: &[u8], max_age: Duration) -> Result<SavedState, String> {
         let VersionHeader { version } =
             serde_json::from_slice(text).map_err(|error| error.to_string())?;
@@ -314,7 +322,9 @@ impl SavedState {
             peers: SavedPeer::by_address(&content.peers),
             contacts: SavedPeer::by_address(&content.contacts),
             departed: content.gone,
+            is_standalone: content.standalone,
         };
+        let max_age = if state.has_other_members() { max_age } else { Duration::MAX };
         let now = time::unix_ms();
         state.prune(now);
         let overrides =

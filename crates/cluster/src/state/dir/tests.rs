@@ -145,3 +145,16 @@ fn overrides_older_than_tombstone_retention_are_discarded() {
     let restored = dir.read().unwrap();
     assert_eq!((restored.overrides.len(), restored.node), (0, NodeId(7)));
 }
+
+#[test]
+fn node_without_other_members_keeps_overrides_of_any_age() {
+    let former_member = State { is_standalone: true, ..sample_state().state };
+    let with_contacts = State { peers: BTreeMap::new(), ..sample_state().state };
+    for (state, kept) in [(State::default(), 1), (former_member, 1), (with_contacts, 0)] {
+        let temp_dir = tempfile::tempdir().unwrap();
+        let dir = StateDir::open(temp_dir.path()).unwrap();
+        dir.write(&SavedState { node: NodeId(7), state, overrides: vec![ban(None)] }).unwrap();
+        backdate_file(temp_dir.path(), 50 * TOMBSTONE_RETENTION.as_millis() as u64);
+        assert_eq!(dir.read().unwrap().overrides.len(), kept);
+    }
+}

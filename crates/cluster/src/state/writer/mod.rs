@@ -164,7 +164,7 @@ impl Drop for StateWriter {
         if wait_result.timed_out() {
             tracing::warn!(
                 target: LOG_TARGET,
-                "timed out writing to `cluster.state_dir`; shutting down without waiting"
+                "timed out writing to `state_dir`; shutting down without waiting"
             );
         } else if let Some(thread) = self.thread.take() {
             let _ = thread.join();
@@ -209,14 +209,14 @@ fn run_write_loop(shared: &Shared, files: &mut StateFiles<'_>) {
         let delay = match result {
             Ok(()) => {
                 if was_failing {
-                    tracing::info!(target: LOG_TARGET, "writes to `cluster.state_dir` recovered");
+                    tracing::info!(target: LOG_TARGET, "writes to `state_dir` recovered");
                 }
                 retry_delay = INITIAL_RETRY_DELAY;
                 MIN_WRITE_INTERVAL
             }
             Err(error) => {
                 if !was_failing {
-                    tracing::error!(target: LOG_TARGET, %error, "cannot write to `cluster.state_dir`; the node keeps running and will retry");
+                    tracing::error!(target: LOG_TARGET, %error, "cannot write to `state_dir`; the node keeps running and will retry");
                 }
                 // Queue the state for a retry, unless a newer one has arrived.
                 shared.pending.lock().newest.get_or_insert_with(|| state.clone());

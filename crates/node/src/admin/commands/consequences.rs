@@ -211,11 +211,10 @@ fn serves_without(pool: &Pool, status: &BackendStatus, removed: &Endpoint, reach
 /// Returns a warning to append to the response if neither the disk nor a peer would preserve
 /// overrides across a restart.
 pub(crate) fn persistence_warning(boot_plan: &Plan, cluster: Option<&Cluster>) -> Option<String> {
-    let has_state_dir = boot_plan.cluster.as_ref().is_some_and(|plan| plan.state_dir.is_some());
-    if has_state_dir || cluster.is_some_and(Cluster::has_active_peer) {
+    if boot_plan.acme.state_dir.is_some() || cluster.is_some_and(Cluster::has_active_peer) {
         return None;
     }
-    let reason = "it has no peers, and saving overrides needs both `cluster` and `state_dir`";
+    let reason = "it has neither peers nor a `state_dir`";
     Some(format!("; this override will be lost if the node restarts: {reason}"))
 }
 

@@ -7,20 +7,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidegate_base::common::time;
+use tidegate_cluster::MemberState;
 use tidegate_cluster::overrides::{OverrideKey, OverrideReceipt, Overrides};
-use tidegate_cluster::{Cluster, MemberState};
 
 use super::confirmations::{Confirmations, Unconfirmed};
 use crate::change::snapshots::SnapshotPublisher;
 use crate::overrides::bans::BanEnforcer;
 use crate::services::attendance::Attendance;
+use crate::state::NodeHandles;
 
 /// How long a node waits for an override to arrive. This is shorter than the timeout of a peer call.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_millis(1500);
 const ARRIVAL_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 pub(crate) struct OverrideDelivery {
-    pub(crate) cluster: Option<Arc<Cluster>>,
+    pub(crate) node: Arc<NodeHandles>,
     pub(crate) confirmations: Option<Arc<Confirmations>>,
     pub(crate) overrides: Arc<Overrides>,
     pub(crate) attendance: Arc<Attendance>,
@@ -31,9 +32,9 @@ pub(crate) struct OverrideDelivery {
 impl OverrideDelivery {
     /// Saves the overrides of `keys`, and returns a warning if that fails.
     pub(crate) async fn save(&self, keys: Vec<OverrideKey>) -> Option<String> {
-        let error = self.cluster.as_ref()?.save_overrides(keys).await.err()?;
+        let error = self.node.save_overrides(keys).await.err()?;
         Some(format!(
-            "\nwarning: this node cannot write to its `cluster.state_dir`: {error}; unless a peer has \
+            "\nwarning: this node cannot write to its `state_dir`: {error}; unless a peer has \
              this change, it will be lost if the node restarts"
         ))
     }
@@ -83,7 +84,7 @@ impl OverrideDelivery {
     /// The expected nodes that are not active members. They may be partitioned and still serving.
     fn absent_members(&self) -> Unconfirmed {
         let mut absent = Unconfirmed::new();
-        let Some(cluster) = &self.cluster else { return absent };
+        let Some(cluster) = &self.node.cluster else { return absent };
         let members = cluster.members();
         for node in self.attendance.absent_members() {
             // Absences are updated periodically, so `node` may have joined since.

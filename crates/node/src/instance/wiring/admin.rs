@@ -153,7 +153,7 @@ impl Admin {
             serving.pool_overrides.clone(),
         ));
         let delivery = Arc::new(OverrideDelivery {
-            cluster: core.node.cluster.clone(),
+            node: core.node.clone(),
             confirmations: core.node.cluster.clone().map(Confirmations::new),
             overrides: core.overrides.clone(),
             attendance: features.attendance.clone(),

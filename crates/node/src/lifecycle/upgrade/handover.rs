@@ -16,8 +16,8 @@ use tidegate_base::common::events::EventKind;
 use tidegate_base::common::text::first_fault;
 use tidegate_base::common::time;
 use tidegate_base::common::version::version as local_version;
+use tidegate_cluster::SuspendedState;
 use tidegate_cluster::overrides::Overrides;
-use tidegate_cluster::{Cluster, SuspendedState};
 use tidegate_limits::LimiterRegistry;
 use tidegate_net::socket_registry::{SocketRegistry, Transport};
 use tidegate_net::tls::TicketKeys;
@@ -222,7 +222,7 @@ impl Attempt<'_> {
         let quic_listeners = upgrader.listeners.lock().await.quic.bound_addresses();
         let groups = upgrader.sockets.export_groups();
         let groups = groups.map_err(|error| format!("cannot duplicate the sockets: {error}"))?;
-        let identity = upgrader.node.cluster.as_deref().map(Cluster::identity_for_successor);
+        let identity = upgrader.node.identity_for_successor();
         let backends = export_backends(&upgrader.node.config.snapshot());
         let offer = Offer {
             binary: self.binary.to_owned(),

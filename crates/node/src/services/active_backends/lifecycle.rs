@@ -23,7 +23,9 @@ const STARTUP_TIMEOUT: Duration = Duration::from_millis(500);
 impl Service for Arc<ActiveBackends> {
     fn start<'a>(&'a self, tasks: &'a Tasks, step: Startup) -> Hook<'a> {
         match step {
-            Startup::Created => store::restore(&self.file),
+            Startup::Created => {
+                store::restore(&self.deps.node.config.boot_plan, &self.deps.overrides)
+            }
             Startup::Joined => return Box::pin(catch_up(self)),
             Startup::Complete => {
                 tasks.spawn("active backends", run(Arc::downgrade(self)));

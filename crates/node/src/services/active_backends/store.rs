@@ -1,4 +1,6 @@
-//! Saves the choices of a standalone node. In a cluster, they are saved with the other overrides.
+//! The file in which a standalone node of 0.7.0 keeps its choices. Every node saves them with its
+//! other overrides. A standalone node also keeps this file current, because a return to 0.7.0 would
+//! otherwise send writes to an outdated backend.
 
 use std::collections::HashMap;
 use std::io;
@@ -12,7 +14,7 @@ use tidegate_base::health::active::Choice;
 use tidegate_cluster::overrides::{OverrideStore, Overrides};
 use tidegate_config::Plan;
 
-use crate::storage::registry::{ACTIVE_BACKENDS, Item};
+use crate::storage::registry::{ACTIVE_BACKENDS, Item, OWNER};
 use crate::storage::state_file::{SaveOutcome, SavePolicy, StateFile, StateSource, json};
 
 const POLICY: SavePolicy = SavePolicy {
@@ -36,11 +38,16 @@ pub(crate) fn create(plan: &Plan, overrides: Arc<Overrides>) -> ChoiceFile {
     StateFile::new(dir, POLICY, Choices { overrides, marked: Mutex::default() })
 }
 
-pub(crate) fn restore(file: &ChoiceFile) {
-    let Some(dir) = file.dir() else { return };
+/// Adds the choices in the file to `overrides`. A member of a cluster does so only at its first
+/// start, because it leaves the file unchanged.
+pub(crate) fn restore(plan: &Plan, overrides: &Overrides) {
+    let Some(dir) = &plan.acme.state_dir else { return };
+    if plan.cluster.is_some() && OWNER.path(dir).exists() {
+        return;
+    }
     for (pool, choice) in json::load::<(String, Choice)>(dir, &ACTIVE_BACKENDS) {
         // The store had room for these choices when they were saved.
-        let _ = file.source().overrides.issue_choice(time::now(), &pool.as_str().into(), choice);
+        let _ = overrides.issue_choice(time::now(), &pool.as_str().into(), choice);
     }
 }
 

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tidegate_base::common::whole_file::{self, Access};
+use tidegate_cluster::state::StateDir;
 use tidegate_config::Plan;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
@@ -47,7 +48,8 @@ fn mark_if_empty(dir: &Path) -> bool {
     if marker.exists() {
         return true;
     }
-    if NODE_STATE.path(dir).exists() || MEMBERS.path(dir).exists() {
+    let has_joined = NODE_STATE.path(dir).exists() && !StateDir::has_never_joined(dir);
+    if has_joined || MEMBERS.path(dir).exists() {
         return false;
     }
     if let Err(error) =

@@ -107,7 +107,7 @@ pub const MAINTENANCE: Item = Item {
     backup: Backup::Omit,
 };
 
-/// Only a standalone node has this file. In a cluster, [`NODE_STATE`] contains the choices.
+/// A standalone node copies the choices from [`NODE_STATE`] to this file, where 0.7.0 expects them.
 pub const ACTIVE_BACKENDS: Item = Item {
     name: "active-backends.json",
     contents: "the active backends",
@@ -273,7 +273,7 @@ pub const INVITED: Item = Item {
     backup: Backup::Omit,
 };
 
-/// An empty file that a cluster node locks. An upgrade passes on its descriptor.
+/// An empty file that a running node locks. An upgrade passes on its descriptor.
 pub const LOCK: Item = Item {
     name: "lock",
     contents: "the lock of the directory",

@@ -6,6 +6,7 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use tidegate_base::common::whole_file::{self, Access};
+use tidegate_cluster::state::StateDir;
 
 use super::record::OwnerRecord;
 use crate::storage::registry::{ITEMS, Item, LOCK, OTHER_CLUSTERS, REVISION_MARKER, Scope};
@@ -15,6 +16,7 @@ const LOG_TARGET: &str = "tidegate::node::state_owner::archive";
 /// Whether a member of a cluster has used `dir`.
 pub(super) fn has_state(dir: &Path) -> bool {
     ITEMS.iter().any(|item| item.scope == Scope::Membership && item.path(dir).exists())
+        && !StateDir::has_never_joined(dir)
 }
 
 /// Whether `dir` has anything that [`set_aside`] would move.

@@ -19,6 +19,7 @@ use crate::overrides::pools::PoolOverrides;
 use crate::services::gossip_keys::KeyStore;
 use crate::services::{Service, Startup, active_backends};
 use crate::state::{ActiveConfig, Tasks};
+use crate::storage::registry::NODE_STATE;
 use crate::storage::state_owner::StateOwner;
 use crate::{fixtures, revision_store};
 
@@ -42,12 +43,11 @@ impl IdleNode {
             plan = with_revision(fixture, &plan, &payload);
         }
         let node = IdleNode::new(plan);
-        if node.plan.cluster.is_some() {
+        if node.plan.cluster.is_some() || NODE_STATE.path(&fixture.state_dir()).exists() {
             let saved = StateDir::open(&fixture.state_dir()).unwrap().read().unwrap();
             node.overrides.merge(time::now(), &saved.overrides);
         }
-        let choices = active_backends::store::create(&node.plan, Arc::clone(&node.overrides));
-        active_backends::store::restore(&choices);
+        active_backends::store::restore(&node.plan, &node.overrides);
         node
     }
 
