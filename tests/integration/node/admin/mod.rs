@@ -3,6 +3,7 @@
 mod commands;
 mod connections;
 mod diagnosis;
+mod drill;
 mod events;
 mod explain;
 mod forget;

@@ -24,6 +24,9 @@ use crate::services::gossip_keys::GossipKeys;
 use crate::state::NodeHandles;
 use crate::storage::disk_writes::DiskWriteStats;
 
+const DRILL_EFFECT: &str = "it holds no floating IP, renews no certificate and sends no webhook; \
+                            remove `drill` before it serves real clients";
+
 /// Polls every source of problems.
 pub(crate) struct ProblemList {
     pub(crate) node: Arc<NodeHandles>,
@@ -51,6 +54,7 @@ impl ProblemList {
         let (id, state) =
             (cluster(Cluster::duplicate_id_error), cluster(Cluster::state_write_error));
         let usage = cluster(|cluster| cluster.usage_writes()?.last_error());
+        let drill = self.node.config.plan().drill.then(|| DRILL_EFFECT.to_owned());
         let mut causes = vec![
             (Config, "the configuration file was rejected", config, "TidegateConfigRefused"),
             (
@@ -73,6 +77,7 @@ impl ProblemList {
             (Other, DNS_FAILURE, dns_failure(&self.node.config.snapshot()), "TidegateBackendDown"),
             (Other, "cannot save rate limit usage", usage, "TidegateStateNotWritten"),
             (Disk, "cannot save the last good configuration", last_good, "TidegateStateNotWritten"),
+            (Other, "this node runs a drill", drill, "Drill"),
         ];
         causes.push(unsafe_settings::problem(&self.node.config));
         causes.extend(self.services.problems());
