@@ -9,6 +9,7 @@ use tidegate_net::release_free_memory;
 use crate::bundle::shared_rules::SharedRules;
 use crate::error::{ConfigError, ConfigErrors, file_error};
 use crate::file::{File, Yaml};
+use crate::pipe::{STANDARD_INPUT, is_pipe};
 use crate::plan::{Plan, digest};
 use crate::source::{FileCopies, Redactor, Source};
 use crate::syntax::documents::{self, FileTexts, OpenFn};
@@ -17,7 +18,7 @@ use crate::syntax::variables::{self, Environment};
 use crate::syntax::yaml;
 use crate::watch::fingerprints::FileFingerprints;
 use crate::written::PlanSource;
-use crate::{closed_routes, schema_check, validate};
+use crate::{closed_routes, schema_check, state_dir, validate};
 
 /// Loading a configuration with fewer fields needs only a few megabytes.
 const MIN_FIELDS_FOR_RELEASE: usize = 2000;
@@ -35,12 +36,10 @@ pub struct Loaded {
     pub source: Source,
 }
 
-/// The path that stands for standard input.
-pub const STANDARD_INPUT: &str = "-";
-
 /// Loads the file or directory of `*.yaml` files at `path`, and the files that it references
 /// (`token_file`, `keys_file`, TLS files). A path of `-` reads standard input. Relative paths are
-/// resolved against the configuration's directory, or the working directory for a pipe.
+/// resolved against the configuration's directory, or the working directory for a pipe. Without
+/// `state_dir`, the plan has the [default directory](state_dir::default_for).
 ///
 /// # Errors
 ///
@@ -83,7 +82,8 @@ pub fn display_name(path: &Path) -> String {
 /// have unsafe settings.
 pub(crate) fn load_with(path: &Path, open: OpenFn) -> Result<Loaded, ConfigErrors> {
     let texts = read_texts(path, open)?;
-    parse_texts(texts, &display_name(path), base_dir(path), &process_env, &FileCopies::new())
+    let (name, state_dir) = (display_name(path), state_dir::default_for(path));
+    parse_texts(texts, &name, base_dir(path), Some(&state_dir), &process_env, &FileCopies::new())
 }
 
 /// Reads the file at `path`, or the configuration files in that directory.
@@ -107,19 +107,12 @@ pub fn base_dir(path: &Path) -> &Path {
     }
 }
 
-/// Whether `path` can be read only once, such as standard input or `<(…)`.
-pub fn is_pipe(path: &Path) -> bool {
-    let is_rereadable = |meta: std::fs::Metadata| meta.is_file() || meta.is_dir();
-    path == Path::new(STANDARD_INPUT)
-        || std::fs::metadata(path).is_ok_and(|meta| !is_rereadable(meta))
-}
-
 pub(crate) fn process_env(variable: &str) -> Option<OsString> {
     std::env::var_os(variable)
 }
 
 /// Loads a configuration from `text`, using the process environment. `name` identifies the file in
-/// messages, and `dir` is the base for relative paths.
+/// messages, and `dir` is the base for relative paths. A text has no default state directory.
 ///
 /// # Errors
 ///
@@ -135,7 +128,7 @@ pub(crate) fn parse_with_env(
     environment: Environment<'_>,
 ) -> Result<Loaded, ConfigErrors> {
     let texts = vec![(String::new(), text.to_owned())];
-    parse_texts(texts, name, dir, environment, &FileCopies::new())?.reject_unsafe()
+    parse_texts(texts, name, dir, None, environment, &FileCopies::new())?.reject_unsafe()
 }
 
 /// Parses and validates the file texts, and keeps their source in the result. Referenced files
@@ -144,12 +137,15 @@ pub(crate) fn parse_texts(
     texts: FileTexts,
     name: &str,
     dir: &Path,
+    default_state_dir: Option<&Path>,
     environment: Environment<'_>,
     copies: &FileCopies,
 ) -> Result<Loaded, ConfigErrors> {
     let closed = closed_routes::warnings(&texts);
     let (source, draft) = Draft::record(texts, name, environment);
-    let mut loaded = draft?.into_loaded(name, dir, copies, None)?;
+    let mut draft = draft?;
+    let source = source.with_default_state_dir(draft.file.use_default_state_dir(default_state_dir));
+    let mut loaded = draft.into_loaded(name, dir, copies, None)?;
     loaded.warnings.extend(closed);
     loaded.warnings.sort_by(|a, b| a.sort_key().cmp(&b.sort_key()));
     let fingerprints = loaded.fingerprints.clone();
@@ -282,7 +278,8 @@ impl Source {
         dir: &Path,
         copies: &FileCopies,
     ) -> Result<Loaded, ConfigErrors> {
-        parse_texts(self.texts().clone(), name, dir, &|name| self.variable_to_load(name), copies)
+        let environment = |name: &str| self.variable_to_load(name);
+        parse_texts(self.texts().clone(), name, dir, self.default_state_dir(), &environment, copies)
     }
 
     /// Masks this configuration's secrets in the present and future errors of `draft`.

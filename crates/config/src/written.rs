@@ -37,6 +37,8 @@ pub struct PlanSource {
     /// The file and line of each HTTP route, by its full name. Empty for a single file.
     route_locations: Arc<HashMap<RuleName, String>>,
     pub(crate) unsafe_settings: ConfigErrors,
+    /// Why the node runs without its default state directory.
+    pub(crate) state_dir_failure: Option<Arc<str>>,
 }
 
 /// The source of a plan, in a form from which another process on this host can load it.
@@ -46,6 +48,8 @@ pub struct ExportedSource {
     pub(crate) name: String,
     pub(crate) dir: PathBuf,
     pub(crate) shared: Option<SharedRules>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) default_state_dir: Option<PathBuf>,
 }
 
 impl PartialEq for PlanSource {
@@ -85,7 +89,14 @@ impl PlanSource {
             copies: Arc::default(),
             route_locations: Arc::clone(&self.route_locations),
             unsafe_settings: self.unsafe_settings.clone(),
+            state_dir_failure: None,
         }
+    }
+
+    /// This source with the default state directory of `other`, or with none if `other` uses none.
+    pub fn with_state_dir_of(self, other: &PlanSource) -> Self {
+        let dir = other.source.default_state_dir().map(Path::to_owned);
+        PlanSource { source: self.source.with_default_state_dir(dir), ..self }
     }
 
     /// The errors for which the plan has been narrowed. Only a stored configuration has any.
@@ -162,6 +173,7 @@ impl PlanSource {
             name: self.name.clone(),
             dir: self.dir.clone(),
             shared: self.source.shared_rules().cloned(),
+            default_state_dir: self.source.default_state_dir().map(Path::to_owned),
         }
     }
 

@@ -44,5 +44,6 @@ pub use lifecycle::service_manager::{NotifyAddress, NotifyAddressError};
 pub use lifecycle::signals::StopSignals;
 pub use lifecycle::upgrade::is_started_by_upgrade;
 pub use services::memory::{MemorySample, MemorySource};
+pub use storage::default_dir::essential_state;
 pub use storage::registry;
 pub use storage::state_owner::{INVITED_MARKER, reencode_restore_marker};

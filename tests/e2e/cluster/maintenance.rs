@@ -24,6 +24,12 @@ fn wait_until_listed(observer: &Node, is_expected: bool) {
 fn maintenance_persists_across_a_restart_only_with_a_state_directory() {
     let Some(_permit) = acquire_permit(&[]) else { return };
     let (state, mut cluster) = (temp_dir(), TestCluster::start(&[]));
+    let config = cluster.nodes[2].config_text().to_owned();
+    cluster.nodes[2].kill();
+    cluster.nodes[2].replace_config(&format!("state_dir: none\n{config}"));
+    cluster.nodes[2].relaunch();
+    cluster.nodes[2].wait_ready();
+    cluster.wait_converged(DEFAULT_TIMEOUT);
     let output = cluster.nodes[0].cli("maintenance on n3").unwrap();
     assert!(output.contains("warning: n3 has no `state_dir`"), "{output}");
     assert_eq!(readiness(&cluster.nodes[2]), 503);
@@ -31,7 +37,7 @@ fn maintenance_persists_across_a_restart_only_with_a_state_directory() {
 
     let node = &mut cluster.nodes[2];
     node.kill();
-    node.replace_config(&format!("state_dir: {}\n{}", state.path().display(), node.config_text()));
+    node.replace_config(&format!("state_dir: {}\n{config}", state.path().display()));
     node.relaunch();
     node.wait_ready();
     wait_until_listed(&cluster.nodes[1], false);

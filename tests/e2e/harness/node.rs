@@ -98,24 +98,24 @@ impl Node {
         let _ = self.child.wait();
     }
 
-    /// Kills the node and starts it again with the same configuration. Does not wait for readiness.
+    /// Kills the node and starts it again with the same configuration, like a new container: only an
+    /// explicit `state_dir` survives. Does not wait for readiness.
     pub(crate) fn relaunch(&mut self) {
-        self.kill();
-        self.child = spawn(&self.host, &self.directory);
+        self.relaunch_with(Command::new(binary()));
     }
 
     /// Like [`Node::relaunch`], inside the cgroup with the directory `cgroup`.
     pub(crate) fn relaunch_in_cgroup(&mut self, cgroup: &Path) {
-        self.kill();
         let mut shell = Command::new("sh");
         shell.args(["-c", r#"echo $$ > "$0/cgroup.procs" && exec "$@""#]).arg(cgroup).arg(binary());
-        self.child = spawn_with(shell, &self.host, &self.directory);
+        self.relaunch_with(shell);
     }
 
     /// Like [`Node::relaunch`]. `command` runs the binary with the arguments that are appended to it.
     /// Returns the process ID.
     pub(crate) fn relaunch_with(&mut self, command: Command) -> u32 {
         self.kill();
+        let _ = fs::remove_dir_all(self.directory.path().join("lb.state"));
         self.child = spawn_with(command, &self.host, &self.directory);
         self.child.id()
     }

@@ -697,10 +697,15 @@ fn check_validates_rules_without_a_node_file() {
     let dir = tempfile::tempdir().unwrap();
     run_in("init --rules-only --domain example.com --backend 10.0.0.1:80", dir.path(), "");
     std::fs::copy(dir.path().join("rules.yaml"), dir.path().join("lb.yaml")).unwrap();
+    // Only a node's file can name the GeoIP database.
+    let geo = "networks: { home: [{ country: DE }] }\n\
+               rules: [{ listen: 1, backends: ['b:1'], access: { allow: [home] } }]";
+    std::fs::write(dir.path().join("geo.yaml"), geo).unwrap();
     for (command, input, expected_code, expected) in [
         ("check rules.yaml", "", 0, "valid for `tidegate apply`"),
         ("check --rules-only lb.yaml", "", 0, "valid for `tidegate apply`"),
-        ("check lb.yaml", "", 1, "add --rules-only"),
+        ("check lb.yaml", "", 0, "lb.yaml is valid"),
+        ("check geo.yaml", "", 1, "add --rules-only"),
         ("check --rules-only -", "rules: [{ listen: 1 }]", 1, "is missing"),
     ] {
         let (code, printed, _) = run_in(command, dir.path(), input);

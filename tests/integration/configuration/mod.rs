@@ -86,7 +86,7 @@ fn load_text(text: &str) -> Result<Loaded, String> {
     }
     fs::write(&file, text).unwrap();
     let loaded = load(&file).map_err(|errors| errors.to_string())?;
-    assert_show_round_trips(&loaded, dir.path(), text);
+    assert_show_round_trips(&loaded, &file, text);
     assert_backup_keeps_the_rules(&loaded, dir.path());
     Ok(loaded)
 }
@@ -142,10 +142,13 @@ fn every_yaml_block_is_an_example_or_a_compose_file() {
 
 /// Checks that the output of `tidegate config show --file` for `loaded` parses to the same plan,
 /// unless it hides secrets. `source` identifies the configuration in failure messages.
-fn assert_show_round_trips(loaded: &Loaded, dir: &Path, source: &str) {
+fn assert_show_round_trips(loaded: &Loaded, file: &Path, source: &str) {
+    // Both names have the same default state directory.
+    let shown = file.with_extension("yml");
     for changed in [false, true] {
         let yaml = show(&loaded.plan, &ShowOptions { changed, rule: None }, &[]).unwrap().to_yaml();
-        let reparsed = parse(&yaml, "shown.yaml", dir);
+        fs::write(&shown, &yaml).unwrap();
+        let reparsed = load(&shown);
         let reparsed =
             reparsed.unwrap_or_else(|errors| panic!("{source}:\n{errors}\nof\n{yaml}")).plan;
         if !yaml.contains("(hidden") && !yaml.contains("key: hidden-") {
@@ -172,7 +175,7 @@ fn load_with_certificates(file: &Path) -> Result<Loaded, String> {
     fs::create_dir(copy.parent().unwrap()).unwrap();
     fs::copy(file, &copy).unwrap();
     let loaded = load(&copy).map_err(|errors| errors.to_string())?;
-    assert_show_round_trips(&loaded, copy.parent().unwrap(), &file.display().to_string());
+    assert_show_round_trips(&loaded, &copy, &file.display().to_string());
     Ok(loaded)
 }
 

@@ -109,7 +109,7 @@ async fn invalid_config_is_rejected_and_its_errors_are_reported() {
     let status: Status = node.get_json("/api/v1/status").await;
     let error = status.config.error.unwrap();
     assert!(!status.config.ok && status.config.digest == before.config.digest);
-    assert!(error.contains("lb.yaml:4:") && error.contains("name"), "{error}");
+    assert!(error.contains("lb.yaml:5:") && error.contains("name"), "{error}");
     assert!(error.contains("weight"), "the second error is missing: {error}");
     assert!(node.metrics().await.contains("\ntidegate_config_ok 0\n"));
     assert!(client.echoes().await && is_served(node.address(8001)).await);

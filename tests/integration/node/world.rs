@@ -101,8 +101,12 @@ impl TestNode {
         nodes
     }
 
+    /// A node saves state only if its test asks for it, so that the other tests do not wait for the
+    /// disk.
     fn full_config(host: Ipv4Addr, config_body: &str) -> String {
-        format!("workers: 2\nadmin: {{ listen: \"{host}:9900\" }}\n{}", with_secret(config_body))
+        let state = if config_body.contains("state_dir") { "" } else { "state_dir: none\n" };
+        let body = with_secret(config_body);
+        format!("workers: 2\nadmin: {{ listen: \"{host}:9900\" }}\n{state}{body}")
     }
 
     /// Writes another configuration and reloads it.

@@ -81,10 +81,13 @@ pub struct Disk {
 impl ConfigFileState {
     pub(super) fn load(path: &Path) -> ConfigFileState {
         let errors = match tidegate_config::load(path) {
-            Ok(loaded) => match unwritable_path_errors(&loaded.plan, None).len() {
-                0 => return ConfigFileState::Valid(Box::new(ConfigFacts::new(path, &loaded))),
-                errors => errors,
-            },
+            Ok(mut loaded) => {
+                loaded.plan.locate_service_state(path);
+                match unwritable_path_errors(&loaded.plan, None).len() {
+                    0 => return ConfigFileState::Valid(Box::new(ConfigFacts::new(path, &loaded))),
+                    errors => errors,
+                }
+            }
             Err(errors) if errors.iter().any(|error| error.field == "cluster") => {
                 return ConfigFileState::LacksKey(path.display().to_string(), errors.len());
             }

@@ -26,7 +26,7 @@ pub(crate) struct ExportConfigArgs {
 /// Runs `tidegate config export`.
 pub(crate) fn run(args: &ExportConfigArgs) -> Result<(), CliError> {
     let state_dir = args.state.state_dir()?;
-    let state_dir = state_dir.ok_or_else(|| failed("the file sets no `state_dir`"))?;
+    let state_dir = state_dir.ok_or_else(|| failed("the file sets `state_dir: none`"))?;
     let stored = revision_store(&state_dir).load();
     let stored =
         stored.map_err(|error| failed(format!("{error}; run as the node's user or root")))?;

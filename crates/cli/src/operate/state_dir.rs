@@ -29,7 +29,10 @@ impl StateDirArgs {
         if self.state_dir.is_some() {
             return Ok(AcmePlan { state_dir: self.state_dir.clone(), ..AcmePlan::default() });
         }
-        Ok(tidegate_config::load_stored(self.config_file()?).map_err(invalid_config)?.plan.acme)
+        let file = self.config_file()?;
+        let mut plan = tidegate_config::load_stored(file).map_err(invalid_config)?.plan;
+        plan.locate_service_state(file);
+        Ok(plan.acme)
     }
 
     /// Locates the state directory. This needs no cluster secret, which may be set only for the

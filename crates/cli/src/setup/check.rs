@@ -7,9 +7,10 @@ use std::process::ExitCode;
 
 use tidegate_base::common::redact::redact_path;
 use tidegate_config::bundle::{Bundle, EXPORT_MANIFEST};
+use tidegate_config::state_dir::PACKAGE_STATE_DIR;
 use tidegate_config::{ConfigError, Plan, base_dir, is_pipe};
 use tidegate_net::is_writable;
-use tidegate_node::print_failure;
+use tidegate_node::{essential_state, print_failure};
 use tidegate_proxy::AccessLogOutput;
 
 use super::ip_problems::{self, IpProblem};
@@ -19,6 +20,8 @@ use super::user::switch_to_user;
 const SYSTEMD_LOG_DIR: &str = "/var/log/tidegate";
 
 const RULES_ONLY_NOTE: &str = "note: if this file is for `tidegate apply`, add --rules-only";
+
+const DEFAULT_DIR_HINT: &str = "set `state_dir` to a writable directory, or to `none`";
 
 /// A shorter token could be guessed.
 const MIN_TOKEN_LENGTH: usize = 16;
@@ -42,6 +45,7 @@ pub(crate) fn check(path: &Path, user: Option<&str>, rules_only: bool) -> ExitCo
     // Fails only when stdout is closed; the exit code still shows the result.
     match tidegate_config::load(path) {
         Ok(mut loaded) => {
+            loaded.plan.locate_service_state(path);
             loaded.warnings.extend(floating_ip_warnings(&loaded.plan));
             loaded.warnings.extend(state_dir_warning(&loaded.plan));
             loaded.warnings.extend(token_warnings(&loaded.plan));
@@ -142,17 +146,34 @@ fn floating_ip_warnings(plan: &Plan) -> Vec<ConfigError> {
     ip_problems::find(plan).into_iter().map(warning).collect()
 }
 
-/// Reports a file in the path of the state directory. The node still starts, so this is no error.
+/// Reports a state directory that the node could not use. This is no error, because the file may be
+/// meant for another host or user.
 fn state_dir_warning(plan: &Plan) -> Option<ConfigError> {
-    let existing = plan.acme.state_dir.as_ref()?.ancestors().find(|path| path.exists())?;
-    (!existing.is_dir()).then(|| ConfigError {
-        file: None,
-        line: None,
-        column: None,
-        field: plan.state_dir_key.to_owned(),
-        message: format!("{} is not a directory, so state cannot be saved", redact_path(existing)),
-        hint: "remove the file or choose another path".to_owned(),
-    })
+    let existing = nearest_existing(plan.acme.state_dir.as_ref()?)?;
+    let (message, hint) = if existing.is_dir() {
+        (unwritable_default_dir(plan)?, DEFAULT_DIR_HINT)
+    } else {
+        let path = redact_path(existing);
+        let message = format!("{path} is not a directory, so state cannot be saved");
+        (message, "remove the file or choose another path")
+    };
+    let (field, hint) = (plan.state_dir_key.to_owned(), hint.to_owned());
+    Some(ConfigError { file: None, line: None, column: None, field, message, hint })
+}
+
+/// Describes a default state directory that `plan` needs, and that this user cannot write.
+fn unwritable_default_dir(plan: &Plan) -> Option<String> {
+    // systemd creates the directory of the packaged service, and assigns it to the service's user.
+    let dir = plan.default_state_dir().filter(|dir| *dir != Path::new(PACKAGE_STATE_DIR))?;
+    if is_writable(nearest_existing(dir)?) {
+        return None;
+    }
+    let (state, dir) = (essential_state(plan)?, redact_path(dir));
+    Some(format!("cannot save {state}, because the default directory {dir} is not writable"))
+}
+
+fn nearest_existing(path: &Path) -> Option<&Path> {
+    path.ancestors().find(|path| path.exists())
 }
 
 /// Returns an error message for each path that the node could not write. Permissions are checked
@@ -165,10 +186,11 @@ pub(crate) fn unwritable_path_errors(plan: &Plan, user: Option<&str>) -> Vec<Str
             errors.extend(access_log_error(log, user));
         }
     }
-    if let Some(user) = user
-        && let Some(dir) = &plan.acme.state_dir
-    {
+    let (Some(user), Some(dir)) = (user, &plan.acme.state_dir) else { return errors };
+    if plan.default_state_dir().is_none() {
         errors.extend(permission_error(user, plan.state_dir_key, dir, dir));
+    } else if let Some(cause) = unwritable_default_dir(plan) {
+        errors.push(format!("state_dir: `{user}` {cause}; {DEFAULT_DIR_HINT}"));
     }
     errors
 }

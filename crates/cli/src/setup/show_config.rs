@@ -96,7 +96,8 @@ fn may_be_rule_name(path: &Path) -> bool {
 }
 
 fn show_file(file: &Path, args: &ShowArgs) -> Result<(), CliError> {
-    let plan = tidegate_config::load(file).map_err(failed)?.plan;
+    let mut plan = tidegate_config::load(file).map_err(failed)?.plan;
+    plan.locate_service_state(file);
     let options = ShowOptions { changed: args.changed, rule: args.rule.clone() };
     let effective = show(&plan, &options, &[]).map_err(CliError::Failed)?;
     if args.format == Format::Yaml {

@@ -35,6 +35,7 @@ impl Plan {
         source.redact(&mut draft);
         let mut draft = draft?;
         draft.file.default_cluster_secret(&|name| source.variable(name));
+        draft.file.use_default_state_dir(source.default_state_dir());
         let mut loaded = draft.into_loaded(name, dir, copies, Some(rules))?;
         if loaded.plan.rules.is_empty() {
             return Err(bundle_errors(vec![no_rules_error()]));
@@ -61,7 +62,8 @@ impl ExportedSource {
     ///
     /// Returns all errors together.
     pub fn load(self) -> Result<Plan, ConfigErrors> {
-        let plan = self.source.load(&self.name, &self.dir, &FileCopies::new())?.plan;
+        let source = self.source.with_default_state_dir(self.default_state_dir);
+        let plan = source.load(&self.name, &self.dir, &FileCopies::new())?.plan;
         match self.shared {
             Some(rules) => Ok(plan.with_shared_rules(&Arc::new(rules))?.0),
             None => Ok(plan),

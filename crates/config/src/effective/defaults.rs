@@ -79,6 +79,9 @@ pub(super) fn shown_default(
             ShownDefault::Nothing
         }
         ("", "workers") => ShownDefault::Value((plan.workers as u64).into()),
+        ("", "state_dir") => plan.default_state_dir().map_or(ShownDefault::Default, |dir| {
+            ShownDefault::Derived((&*dir.to_string_lossy()).into())
+        }),
         ("cluster", "node_name") => match &plan.cluster {
             Some(cluster) => ShownDefault::Value((&*cluster.node_name.0).into()),
             None => ShownDefault::Nothing,

@@ -334,6 +334,9 @@ impl Walker<'_> {
         if let Some(copy) = self.plan.written.bundled_file(field, Path::new(path)) {
             return copy.display().to_string();
         }
+        if field.ends_with("state_dir") && crate::state_dir::is_none(Path::new(path)) {
+            return text.to_owned();
+        }
         let is_output = crate::written::is_log_output(field);
         let keywords = ["stdout", "stderr", "none"];
         let is_keyword = keywords.iter().any(|word| matches_keyword(path, word))

@@ -23,7 +23,7 @@ section! {
         advertise_addr: Option<Scalar<SocketAddr>> => optional(Text(reachable)).node_specific();
         label: String = "default".to_owned() => optional(NAME);
         state_dir: Option<PathBuf>
-            => guard(PATH, "bans are lost when all nodes restart").node_specific();
+            => guard(PATH, "the node uses its default state directory").node_specific();
         shared_config: bool => optional(Bool);
         probe_all_below: u64 = ALL_BELOW as u64 => optional(Int(1, 4096));
         forget_after: Option<Scalar<Duration>>

@@ -163,7 +163,7 @@ section! {
         max_memory: Scalar<MaxMemory> = Scalar(MaxMemory::Auto)
             => optional(Text(any::<MaxMemory>)).node_specific();
         state_dir: Option<PathBuf>
-            => guard(PATH, "no state persists across restarts").node_specific();
+            => guard(PATH, "the node uses its default state directory").node_specific();
         drill: bool => optional(Bool).node_specific();
         log: Log => optional(Section(Log::KEYS)).node_specific();
         access_log: Option<AccessLog> => optional(Shorthand(AccessLog::KEYS)).node_specific();

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use super::variable_or_substitute;
 use crate::error::ConfigErrors;
 use crate::load::{Draft, base_dir, display_name, open_argument, read_texts};
+use crate::state_dir::{default_of_service, is_none};
 use crate::validate::resolve;
 
 /// Where a node keeps its gossip keys.
@@ -30,16 +31,17 @@ impl KeyPaths {
         let (_, draft) = Draft::record(texts.clone(), &display_name(path), &|variable| {
             variable_or_substitute(variable, &texts, &mut unset.borrow_mut())
         });
-        let (file, dir) = (draft?.file, base_dir(path));
+        let (mut file, dir) = (draft?.file, base_dir(path));
+        file.use_default_state_dir(Some(&default_of_service(path)));
         let cluster = file.cluster.as_ref();
         let keys_file = cluster.and_then(|cluster| cluster.keys_file.as_deref());
-        let state_dir = file.state_dir.as_deref().or_else(|| cluster?.state_dir.as_deref());
+        let state_dir = file.state_dir_settings().into_iter().flatten().next();
         let is_substitute = |text: &str| unset.borrow().values().any(|value| text.contains(value));
         let secret = cluster.and_then(|cluster| cluster.secret.clone());
         Ok(KeyPaths {
             secret: secret.filter(|secret| !is_substitute(secret)),
             keys_file: keys_file.map(|path| resolve(dir, path)),
-            state_dir: state_dir.map(|path| resolve(dir, path)),
+            state_dir: state_dir.filter(|path| !is_none(path)).map(|path| resolve(dir, path)),
         })
     }
 }

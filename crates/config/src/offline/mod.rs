@@ -22,6 +22,7 @@ use crate::file::{File, Yaml};
 use crate::load::{Draft, base_dir, display_name, open_argument, process_env, read_texts};
 use crate::plan::Plan;
 use crate::source::{FileCopies, is_secret_variable};
+use crate::state_dir;
 
 /// A configuration that was loaded only to be inspected.
 pub struct OfflinePlan {
@@ -54,6 +55,9 @@ impl OfflinePlan {
         if !has_node_settings(&draft.written) {
             draft.file.imply_node_settings();
         }
+        let default = state_dir::default_of_service(path);
+        let source =
+            source.with_default_state_dir(draft.file.use_default_state_dir(Some(&default)));
         let loaded = draft.into_loaded(&name, dir, &FileCopies::new(), None)?;
         let written = loaded.plan.written.with_source(source, &name, dir, loaded.fingerprints);
         Ok(OfflinePlan {

@@ -7,7 +7,7 @@ pub(crate) mod spellings;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 pub(crate) use redaction::Redactor;
@@ -34,6 +34,9 @@ pub struct Source {
     /// The rules that replace those in `texts`. The node stores them separately.
     #[serde(skip)]
     shared: Option<Arc<SharedRules>>,
+    /// The state directory if `texts` name none. It depends on the process, so it is not saved.
+    #[serde(skip)]
+    default_state_dir: Option<PathBuf>,
 }
 
 impl Source {
@@ -53,14 +56,24 @@ impl Source {
             }
             value
         });
-        let source =
-            Source { texts: texts.into(), variables: variables.into_inner().into(), shared: None };
+        let (texts, variables) = (texts.into(), variables.into_inner().into());
+        let source = Source { texts, variables, shared: None, default_state_dir: None };
         (source, draft)
     }
 
     /// This source with its `rules`, `upstreams`, `networks` and `trusted_proxies` replaced by `rules`.
     pub(crate) fn with_shared_rules(&self, rules: &Arc<SharedRules>) -> Source {
         Source { shared: Some(Arc::clone(rules)), ..self.clone() }
+    }
+
+    /// This source with `dir` as the state directory, unless the text sets `state_dir`.
+    pub fn with_default_state_dir(&self, dir: Option<PathBuf>) -> Source {
+        Source { default_state_dir: dir, ..self.clone() }
+    }
+
+    /// The state directory that applies because the text names none.
+    pub(crate) fn default_state_dir(&self) -> Option<&Path> {
+        self.default_state_dir.as_deref()
     }
 
     /// The rules that replace those of the file, if any.
@@ -164,8 +177,6 @@ fn shift_file_indexes(node: &mut SpannedNode, offset: usize) {
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
-
     use super::super::load::parse_with_env;
     use super::*;
 

@@ -67,7 +67,7 @@ fn load_valid(text: &str) -> Loaded {
 #[track_caller]
 pub(crate) fn stored(text: &str) -> Loaded {
     let (texts, dir) = (vec![(String::new(), text.to_owned())], Path::new("/nowhere"));
-    crate::load::parse_texts(texts, "lb.yaml", dir, &|_| None, &FileCopies::new())
+    crate::load::parse_texts(texts, "lb.yaml", dir, None, &|_| None, &FileCopies::new())
         .unwrap_or_else(|errors| panic!("rejected:\n{errors}"))
 }
 

@@ -140,27 +140,6 @@ fn override_must_hold_the_reservation() {
 }
 
 #[test]
-fn unsaved_long_term_budget_has_a_warning() {
-    let daily = "window: 1d, charge: { header: C, reserve: 1 }";
-    let daily_plan = "window: 1m, plan: 'auth_header:P', plans: { a: { limit: 9, window: 1d } }";
-    for (keys, node, expected) in [
-        (daily, "", true),
-        (daily, "state_dir: s", false),
-        (daily, "cluster: { bind_addr: '127.0.0.1:9090' }", true),
-        (daily, "cluster: { bind_addr: '127.0.0.1:9090', state_dir: s }", false),
-        (daily_plan, "", true),
-        ("window: 1h, charge: { header: C, reserve: 1 }", "", false),
-        ("window: 1d", "", false),
-    ] {
-        let auth = "auth: { forward: 'http://127.0.0.1:9091/' }";
-        let text = http_rule(&format!("{auth}\nrate_limit: {{ limit: 5, {keys} }}")) + node;
-        let warnings = load_valid(&text).warnings;
-        let has_warning = warnings.iter().any(|warning| warning.message.contains("not saved"));
-        assert_eq!(has_warning, expected, "{text}");
-    }
-}
-
-#[test]
 fn calendar_month_requires_a_fixed_window() {
     for keys in [
         "window: calendar_month",

@@ -25,20 +25,15 @@ fn cache_address(cluster: &file::Cluster, diagnostics: &mut Diagnostics<'_>) -> 
 }
 
 /// Whether `shared_config` is enabled. Reports the settings that it requires.
-fn shared_config(
-    cluster: &file::Cluster,
-    has_state_dir: bool,
-    diagnostics: &mut Diagnostics<'_>,
-) -> bool {
+fn shared_config(cluster: &file::Cluster, diagnostics: &mut Diagnostics<'_>) -> bool {
     const FIELD: &str = "cluster.shared_config";
     if cluster.shared_config && !has_keys(cluster, diagnostics) {
         let message = "requires cluster keys, which authenticate and encrypt the replication";
         let hint = missing_keys_hint(cluster, diagnostics);
         diagnostics.error(FIELD, message, hint);
     }
-    if cluster.shared_config && !has_state_dir {
-        let message = "requires `state_dir`, where the node stores the revisions";
-        diagnostics.error(FIELD, message, "add `state_dir: /var/lib/tidegate`");
+    if cluster.shared_config {
+        super::state_dir::require(FIELD, "stores the revisions", diagnostics);
     }
     cluster.shared_config
 }
@@ -46,7 +41,6 @@ fn shared_config(
 /// Builds the cluster plan, except for its state directory.
 pub(super) fn plan(
     cluster: &file::Cluster,
-    has_state_dir: bool,
     dir: &Path,
     diagnostics: &mut Diagnostics<'_>,
 ) -> ClusterPlan {
@@ -82,7 +76,7 @@ pub(super) fn plan(
         traffic_cap: cluster.traffic_cap.0.0,
         insecure: cluster.insecure,
         only_known_peers: keys.is_none() && !cluster.insecure,
-        shared_config: shared_config(cluster, has_state_dir, diagnostics),
+        shared_config: shared_config(cluster, diagnostics),
         probe_all_below: cluster.probe_all_below as usize,
         forget_after: cluster.forget_after.as_ref().map(|limit| limit.0),
         ready_when_locked_out: cluster.ready_when_locked_out,

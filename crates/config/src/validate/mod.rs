@@ -79,8 +79,8 @@ pub(crate) struct Diagnostics<'a> {
     /// Private key files whose permissions were checked. Such a file can also contain certificates.
     checked_key_files: HashSet<PathBuf>,
     system_roots: Option<usize>,
-    /// Whether the usage of rate limits persists across a restart.
-    saves_usage: bool,
+    /// How to give the node a state directory, if it has none.
+    missing_state_hint: Option<&'static str>,
     /// Whether the node is in a cluster that cannot replicate secrets.
     lacks_gossip_keys: bool,
     /// The node's `access_log` section.
@@ -185,7 +185,7 @@ pub(crate) fn plan(
         warned_files: HashSet::new(),
         checked_key_files: HashSet::new(),
         system_roots: None,
-        saves_usage: false,
+        missing_state_hint: None,
         lacks_gossip_keys: false,
         lacks_node: file.cluster.is_some() && !positions.has("cluster"),
         node_log: file.access_log.as_ref(),
@@ -194,12 +194,10 @@ pub(crate) fn plan(
     foreign_syntax::check(written, &mut diagnostics);
     let tcp = tcp(&file.tcp);
     let state_dir = state_dir::plan(file, &mut diagnostics);
-    let has_state_dir = state_dir::is_set(file, &diagnostics);
     let cluster = file.cluster.as_ref().map(|cluster| ClusterPlan {
         state_dir: state_dir.clone(),
-        ..cluster::plan(cluster, has_state_dir, dir, &mut diagnostics)
+        ..cluster::plan(cluster, dir, &mut diagnostics)
     });
-    diagnostics.saves_usage = has_state_dir;
     // The `cluster` section of a bundle is implied. Each node checks its own keys.
     diagnostics.lacks_gossip_keys = diagnostics.positions.has("cluster")
         && file.cluster.as_ref().is_some_and(|cluster| !cluster::has_keys(cluster, &diagnostics));
@@ -267,7 +265,7 @@ pub(crate) fn plan(
         access_log_options: access_log::options::plan(file, &rules, &mut diagnostics),
         admin,
         tcp,
-        state_dir_key: if file.state_dir.is_some() { "state_dir" } else { "cluster.state_dir" },
+        state_dir_key: state_dir::key(file),
         cluster,
         zone: diagnostics.zone.clone(),
         geoip: diagnostics.geoip.clone(),

@@ -1,58 +1,48 @@
 //! The state directory, which either `state_dir` or `cluster.state_dir` sets.
 
-use std::path::PathBuf;
-
-use tidegate_limits::Algorithm;
-use tidegate_limits::limiter::calendar::max_length;
-use tidegate_limits::request_limits::RequestLimitPlan;
+use std::path::{PathBuf, absolute};
 
 use super::{Diagnostics, resolve};
 use crate::file::File;
+use crate::state_dir::is_none;
 
-/// The longest period of a quota whose usage a restart may clear without a warning.
-const MAX_UNSAVED_SECONDS: f64 = 3600.0;
-
-/// Resolves the state directory from `state_dir` or `cluster.state_dir`. Reports an error if both
-/// are set and differ.
+/// Resolves the state directory from `state_dir` or `cluster.state_dir`, and records whether there
+/// is one. Reports an error if both keys are set and differ.
 pub(super) fn plan(file: &File, diagnostics: &mut Diagnostics<'_>) -> Option<PathBuf> {
-    let in_cluster = file.cluster.as_ref().and_then(|cluster| cluster.state_dir.as_ref());
-    let [top_level, in_cluster] = [file.state_dir.as_ref(), in_cluster]
-        .map(|path| path.map(|path| resolve(diagnostics.dir, path)));
+    let [top_level, in_cluster] = file.state_dir_settings().map(|setting| {
+        setting.map(|path| (!is_none(path)).then(|| resolve(diagnostics.dir, path)))
+    });
+    let location = |dir: &Option<PathBuf>| dir.as_ref().and_then(|dir| absolute(dir).ok());
     if let (Some(top_level), Some(in_cluster)) = (&top_level, &in_cluster)
-        && std::path::absolute(top_level).ok() != std::path::absolute(in_cluster).ok()
+        && location(top_level) != location(in_cluster)
     {
         let message = "differs from the top-level `state_dir`, but a node has only one";
         diagnostics.error("cluster.state_dir", message, "remove one of the two keys");
     }
-    top_level.or(in_cluster)
-}
-
-/// Whether either key is set. A rejected value counts, because it already has its own error.
-pub(super) fn is_set(file: &File, diagnostics: &Diagnostics<'_>) -> bool {
+    let setting = top_level.or(in_cluster);
+    // A rejected value counts as a directory, because it already has its own error.
     let has = |field| diagnostics.positions.has(field);
-    file.state_dir.is_some()
-        || has("state_dir")
-        || file.cluster.is_some() && has("cluster.state_dir")
+    let is_written = has("state_dir") || file.cluster.is_some() && has("cluster.state_dir");
+    diagnostics.missing_state_hint = match setting {
+        Some(None) => Some("remove `state_dir: none`"),
+        None if !is_written => Some("add `state_dir: /var/lib/tidegate` at the top level"),
+        _ => None,
+    };
+    setting.flatten()
 }
 
-/// Warns if a restart would clear a long-term quota of a limit with `charge` or `plans`.
-pub(super) fn check_usage_is_saved(
-    limit: &RequestLimitPlan,
-    field: &str,
-    diagnostics: &mut Diagnostics<'_>,
-) {
-    if diagnostics.saves_usage || limit.charge.is_none() && limit.plans.is_none() {
-        return;
+/// The key that messages about the state directory name.
+pub(super) fn key(file: &File) -> &'static str {
+    match file.state_dir_settings() {
+        [None, Some(_)] => "cluster.state_dir",
+        _ => "state_dir",
     }
-    let plans = limit.plans.iter().flat_map(|plans| &plans.quotas);
-    let algorithms = plans.filter_map(|(_, quota)| Some(quota.as_ref()?.algorithm));
-    let mut periods = algorithms.chain([limit.limit.algorithm]).map(|algorithm| match algorithm {
-        Algorithm::TokenBucket(quota) => (quota.burst / quota.rate).round(),
-        Algorithm::FixedWindow { window, .. } => max_length(window).as_secs_f64(),
-    });
-    if periods.any(|seconds| seconds > MAX_UNSAVED_SECONDS) {
-        let message = "usage is not saved, so restarting all nodes restores every key's full quota";
-        let hint = "add `state_dir: /var/lib/tidegate` at the top level";
-        diagnostics.warn(field, message, hint);
+}
+
+/// Reports an error at `field` unless the node has a state directory. `purpose` describes what the
+/// node saves there.
+pub(super) fn require(field: &str, purpose: &str, diagnostics: &mut Diagnostics<'_>) {
+    if let Some(hint) = diagnostics.missing_state_hint {
+        diagnostics.error(field, format!("requires `state_dir`, where the node {purpose}"), hint);
     }
 }

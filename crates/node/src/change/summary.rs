@@ -151,7 +151,7 @@ pub(crate) fn keys_requiring_restart(boot: &Plan, new: &Plan) -> Vec<String> {
         (None, None) => {}
         _ => keys.push("cluster".to_owned()),
     }
-    let is_top_level = [boot, new].iter().any(|plan| plan.state_dir_key == "state_dir");
+    let is_top_level = [boot, new].iter().all(|plan| plan.state_dir_key == "state_dir");
     if is_top_level && path_differs(boot.acme.state_dir.as_ref(), new.acme.state_dir.as_ref()) {
         keys.retain(|key| key != "cluster.state_dir");
         keys.push("state_dir".to_owned());
@@ -169,6 +169,7 @@ pub(crate) fn with_startup_settings(mut latest: Plan, boot: Plan) -> Plan {
     if boot.cluster.is_none() {
         latest.node.floating_ips = boot.node.floating_ips;
     }
+    latest.written = latest.written.with_state_dir_of(&boot.written);
     latest.node.cluster = boot.node.cluster;
     latest.node.state_dir_key = boot.node.state_dir_key;
     latest.acme.state_dir = boot.acme.state_dir;

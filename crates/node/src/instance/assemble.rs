@@ -37,6 +37,7 @@ use crate::services::gossip_keys::KeyStore;
 use crate::services::memory::{MemoryMonitor, MemorySource};
 use crate::services::readiness::begin_wait;
 use crate::state::{ActiveConfig, NodeHandles, Phase, Ticks};
+use crate::storage::default_dir;
 use crate::storage::state_owner::{Predecessor, StateOwner};
 
 /// The sockets and channels that no task reads yet.
@@ -55,6 +56,9 @@ pub(super) async fn assemble(
     memory_source: Box<dyn MemorySource>,
     takeover: Option<&Takeover>,
 ) -> Result<(Node, Inputs), BootError> {
+    let _reservation = default_dir::claim(&mut plan, takeover.and_then(Takeover::duplicate_lock))
+        .await
+        .map_err(BootError::NoStateDir)?;
     let key_store = KeyStore::open(&mut plan).map_err(BootError::ReplicationKeys)?;
     let phase = Arc::new(Phase::new(time::now(), takeover.is_some()));
     let event_ring = Arc::new(Mutex::new(EventRing::new(rand::random())));

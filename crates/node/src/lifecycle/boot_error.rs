@@ -40,6 +40,9 @@ pub enum BootError {
     /// The state directory belongs to another cluster.
     #[error("{0}")]
     ForeignState(String),
+    /// The plan needs a state directory, and the default one is unusable.
+    #[error("{0}")]
+    NoStateDir(String),
     /// The shared configuration.
     #[error(transparent)]
     SharedConfig(#[from] SharedConfigError),

@@ -1,6 +1,7 @@
 //! The files in `state_dir`: how they are saved, and which cluster they belong to.
 
 pub(crate) mod changes;
+pub(crate) mod default_dir;
 pub(crate) mod disk_writes;
 pub(crate) mod monitor;
 pub(crate) mod paths;

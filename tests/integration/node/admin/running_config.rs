@@ -39,5 +39,5 @@ async fn running_config_includes_overrides() {
     let running: RunningConfig = server.get_json("/api/v1/config").await;
     assert_eq!(running.digest, server.node.plan().digest);
     assert_eq!(running.config["rules"][0]["connect_attempts"], 3);
-    assert_eq!(running.origins["rules[0].name"], "line 6");
+    assert_eq!(running.origins["rules[0].name"], "line 7");
 }

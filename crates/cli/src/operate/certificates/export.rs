@@ -46,7 +46,7 @@ pub(super) fn run(args: &ExportArgs) -> Result<(), CliError> {
 /// Returns the stored certificate and key that a node would serve for `name`. Damaged records are
 /// skipped with a note. Fails if the store is unreadable or has no unexpired certificate.
 fn find(plan: &AcmePlan, name: &str, now_ms: u64) -> Result<Issued, CliError> {
-    let dir = plan.state_dir.as_deref().ok_or_else(|| failed("the file sets no `state_dir`"))?;
+    let dir = plan.state_dir.as_deref().ok_or_else(|| failed("the file sets `state_dir: none`"))?;
     let (mut replica, key) = (Replica::default(), RecordKey::certificate("", name));
     // Without `on_demand`, the replica ranks the records of such a name like any others.
     replica.configure(&AcmePlan { on_demand: None, ..plan.clone() }, now_ms);

@@ -20,13 +20,13 @@ use tidegate_base::common::file::may_be_replaced;
 use tidegate_base::common::secrecy::CLUSTER_SECRET_VARIABLE;
 use tidegate_base::common::{Endpoint, Host};
 use tidegate_cluster::transport::keyring::{SecretError, file as keys_file};
+use tidegate_config::state_dir::{self, PACKAGE_CONFIG_DIR, PACKAGE_STATE_DIR};
+use tidegate_node::registry::LOCK;
 
 use super::keys::KeysError;
 use super::user::{User, find_user};
 
-/// The configuration directory, state directory and user of the packaged service.
-const PACKAGE_DIR: &str = "/etc/tidegate";
-const PACKAGE_STATE_DIR: &str = "/var/lib/tidegate";
+/// The user of the packaged service.
 const PACKAGE_USER: &str = "tidegate";
 /// Name of the key file, in the configuration's directory.
 pub(super) const KEYS_FILE_NAME: &str = "cluster.keys";
@@ -129,12 +129,22 @@ impl Location {
     /// Uses the packaged service's settings if `file` is in its directory.
     pub(super) fn for_file(file: &Path) -> Location {
         let path = std::path::absolute(file).unwrap_or_else(|_| file.to_owned());
-        match path.parent() == Some(Path::new(PACKAGE_DIR)) {
+        match path.parent() == Some(Path::new(PACKAGE_CONFIG_DIR)) {
             true => {
                 Location { state_dir: Some(PACKAGE_STATE_DIR), key_owner: find_user(PACKAGE_USER) }
             }
             false => Location::default(),
         }
+    }
+
+    /// The value of `state_dir` for a new `file`, if the directory is known. A node that has run with
+    /// its default directory keeps that directory.
+    pub(super) fn state_setting(&self, file: &Path) -> Option<String> {
+        if let Some(dir) = self.state_dir {
+            return Some(dir.to_owned());
+        }
+        let default = state_dir::default_for(file);
+        LOCK.path(&default).exists().then(|| default.to_string_lossy().into_owned())
     }
 
     pub(super) fn owner_ids(&self) -> Option<(u32, u32)> {
@@ -313,8 +323,9 @@ fn write_files(options: &InitOptions, location: &Location) -> Result<Vec<String>
     if has_token {
         output.extend(prepare_tokens(dir, location)?);
     }
+    let state_setting = location.state_setting(file);
     let paths = text::Paths {
-        state_dir: location.state_dir,
+        state_dir: state_setting.as_deref(),
         keys: keys.as_ref().map(|_| Path::new(KEYS_FILE_NAME)),
         read_token: has_token.then_some(token::READ_FILE_NAME),
         token: has_token.then_some(token::FILE_NAME),

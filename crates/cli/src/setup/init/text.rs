@@ -193,13 +193,11 @@ fn add_cluster(
             *text += "  # node_name: lb1                       # defaults to the hostname and gossip port\n"
         }
     }
-    match state_dir {
-        // An HTTPS site has the top-level key.
-        _ if !options.domains.is_empty() => {}
-        Some(dir) => _ = writeln!(text, "  state_dir: {}", yaml_quote(dir)),
-        None => {
-            *text += "  # state_dir: ./state                   # persists bans, drains and the node identity across restarts\n"
-        }
+    // An HTTPS site has the top-level key.
+    if let Some(dir) = state_dir
+        && options.domains.is_empty()
+    {
+        let _ = writeln!(text, "  state_dir: {}", yaml_quote(dir));
     }
     match keys {
         Some(keys) => _ = writeln!(text, "  keys_file: {}", yaml_quote(&keys.to_string_lossy())),

@@ -78,7 +78,8 @@ impl<'a> Destination<'a> {
         keyring: &Keyring,
     ) -> Result<(), CliError> {
         let location = Location::for_file(self.file);
-        let state_dir = location.state_dir.unwrap_or(DEFAULT_STATE_DIR);
+        let state_setting = location.state_setting(self.file);
+        let state_dir = state_setting.as_deref().unwrap_or(DEFAULT_STATE_DIR);
         node.settings.push(("cluster.state_dir", state_dir.to_owned()));
         let secrets = self.secrets(admission)?;
         self.validate(template, node.clone(), &secrets)?;

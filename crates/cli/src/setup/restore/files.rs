@@ -23,7 +23,7 @@ pub(super) struct Destination<'a> {
     file: &'a Path,
     pub(super) dir: &'a Path,
     /// The value of `state_dir` in the configuration.
-    state_setting: &'static str,
+    state_setting: String,
     state_dir: PathBuf,
     /// The user and group of the service, if they differ from those of this process.
     owner: Option<(u32, u32)>,
@@ -32,8 +32,9 @@ pub(super) struct Destination<'a> {
 impl<'a> Destination<'a> {
     pub(super) fn check(file: &'a Path, force: bool) -> Result<Self, CliError> {
         let (dir, location) = (check_destination(file).map_err(failed)?, Location::for_file(file));
-        let state_setting = location.state_dir.unwrap_or(DEFAULT_STATE_DIR);
-        let state_dir = dir.join(state_setting).components().collect();
+        let state_setting =
+            location.state_setting(file).unwrap_or_else(|| DEFAULT_STATE_DIR.to_owned());
+        let state_dir = dir.join(&state_setting).components().collect();
         let destination =
             Destination { file, dir, state_setting, state_dir, owner: location.owner_ids() };
         if !force && destination.has_state() {
@@ -77,7 +78,7 @@ impl<'a> Destination<'a> {
             self.replace_state(backup).map_err(|error| write_error(&self.state_dir, error))?;
         let note = previous.map(|dir| format!("; moved the previous state to {}", dir.display()));
         print(&format!("wrote {state_dir}{}\n", note.unwrap_or_default()))?;
-        host.settings.push(("state_dir", self.state_setting.to_owned()));
+        host.settings.push(("state_dir", self.state_setting.clone()));
 
         let private = Access { owner: self.owner, ..Access::PRIVATE };
         for (path, bytes) in &backup.files {

@@ -8,6 +8,8 @@ use crate::tests::directory::Dir;
 
 const WEB: &str = "rules:\n  - name: web\n    listen: \":8080\"\n    protocol: http\n";
 const OFFICE: &str = "access: { allow: [192.0.2.0/24] }";
+/// The default directory depends on the location of the files, so their plans would differ.
+const NO_STATE: (&str, &str) = ("node.yaml", "state_dir: none\n");
 
 /// A file whose `routes` start on line 4, one per line. Each forwards unless it has `respond`.
 fn site(routes: &[&str]) -> String {
@@ -34,7 +36,9 @@ fn route_list(routes: &[&str]) -> String {
 
 #[track_caller]
 fn load_files(files: &[(&str, &str)]) -> Loaded {
-    Dir::with_files(files).load().unwrap_or_else(|errors| panic!("{errors}"))
+    Dir::with_files(&[files, &[NO_STATE]].concat())
+        .load()
+        .unwrap_or_else(|errors| panic!("{errors}"))
 }
 
 #[track_caller]
@@ -283,7 +287,7 @@ fn site_that_shadows_the_host_of_another_file_gets_a_warning() {
 #[test]
 fn effective_configuration_backup_and_export_keep_the_sites() {
     let shop = site(&["match: { host: shop.test }, routes: { match: { path: /a }, respond: 204 }"]);
-    let dir = Dir::with_files(&[("web.yaml", WEB), ("shop.yaml", &shop)]);
+    let dir = Dir::with_files(&[("web.yaml", WEB), ("shop.yaml", &shop), NO_STATE]);
     let plan = dir.load().unwrap().plan;
     let origins = show(&plan, &ShowOptions::default(), &[]).unwrap().origins();
     let (_, origin) = origins.iter().find(|(field, _)| field.contains(".match.host")).unwrap();
@@ -294,6 +298,7 @@ fn effective_configuration_backup_and_export_keep_the_sites() {
     let (saved, _) = SavedSettings::capture(&plan).unwrap();
     assert_eq!(load_valid(&saved.to_yaml()).plan, plan);
 
+    std::fs::remove_file(dir.path().join(NO_STATE.0)).unwrap();
     let (bundle, _) = Bundle::build(dir.path()).unwrap();
     let (exported, files) = (Dir::with_files(&[]), bundle.export());
     assert_eq!(files[Path::new("shop.yaml")], shop.as_bytes());

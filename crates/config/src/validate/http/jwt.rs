@@ -162,10 +162,7 @@ fn key_source(
         let hint = "copy the keys with `tidegate api-keys import`, and remove `file`";
         diagnostics.error(&field, "cannot be combined with `file`", hint);
     }
-    if !diagnostics.saves_usage {
-        let hint = "add `state_dir: /var/lib/tidegate` at the top level";
-        diagnostics.error(&field, "requires `state_dir`, where the node saves the keys", hint);
-    }
+    crate::validate::state_dir::require(&field, "saves the keys", diagnostics);
     if diagnostics.lacks_gossip_keys {
         let message = "requires `cluster.keys_file` or `cluster.secret`, because nodes send \
                        credentials to each other";

@@ -81,7 +81,7 @@ pub(super) fn request_limit(
             diagnostics,
         )
     });
-    let plan = RequestLimitPlan {
+    Some(RequestLimitPlan {
         name: context.name.to_string().into(),
         limit: plan,
         clients: ClientOptions {
@@ -101,9 +101,7 @@ pub(super) fn request_limit(
         plans: super::limits::plans::plans(limit, &context.field(key), diagnostics),
         advertise_quota: limit.headers,
         status: limit.status.unwrap_or(429),
-    };
-    super::state_dir::check_usage_is_saved(&plan, &context.field(key), diagnostics);
-    Some(plan)
+    })
 }
 
 /// Checks that the parts of a combined key are distinct, and known before authentication.

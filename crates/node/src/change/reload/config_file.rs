@@ -28,6 +28,7 @@ use crate::services::discovery::Preflight;
 use crate::services::expiry::ExpiryMonitor;
 use crate::services::gossip_keys::GossipKeys;
 use crate::state::{NodeHandles, ReloadLock};
+use crate::storage::default_dir;
 
 /// Maximum number of changed rules that are logged individually.
 const MAX_LOGGED_RULES: usize = 20;
@@ -82,7 +83,7 @@ impl Reloader {
             release_free_memory();
             loaded
         };
-        let tidegate_config::Loaded { plan, warnings, fingerprints, .. } =
+        let tidegate_config::Loaded { mut plan, warnings, fingerprints, .. } =
             match spawn_blocking(load).await {
                 Ok(Ok(loaded)) => loaded,
                 Err(error) => return self.reject_reload(&error),
@@ -95,6 +96,9 @@ impl Reloader {
             if keys_result.is_ok() { FileFingerprints::default() } else { fingerprints };
         if let Err(error) = keys_result {
             return self.reject_reload(&format_args!("`cluster.keys_file`: {error}"));
+        }
+        if let Err(error) = default_dir::follow_boot(&self.node.config.boot_plan, &mut plan) {
+            return self.reject_reload(&error);
         }
         let Some(shared) = &self.shared_config else {
             // Only a file that enables shared configuration may omit the rules.

@@ -86,6 +86,12 @@ impl LimitSummary {
         summary
     }
 
+    /// The longest window of any limit, or 0 if there are no limits.
+    pub(crate) fn max_window_ms(&self) -> u64 {
+        let limits = self.lists.iter().flat_map(|(_, limits)| limits);
+        limits.map(|limit| limit.max_window_ms).max().unwrap_or(0)
+    }
+
     /// Adds the rule's own limits, the limits of each route, and the shared limits, each as a
     /// separate list.
     fn add_http_rule(&mut self, http: &HttpPlan) {

@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use tidegate_base::common::time;
 use tidegate_base::common::whole_file::{self, Access};
-use tidegate_config::{FileCopies, Loaded, Plan, Source};
+use tidegate_config::{FileCopies, Loaded, Plan, Source, state_dir};
 
 pub(crate) use self::retry::RetrySchedule;
 pub(crate) use self::saving::LastGoodSaver;
@@ -165,14 +165,13 @@ impl LastGoodStore {
         };
         let saved = self.read().map_err(|error| unusable(&error))?;
         let name = tidegate_config::display_name(path);
-        let loaded = match saved.source.load(&name, &saved.dir, &FileCopies::new()) {
+        let source = saved.source.with_default_state_dir(Some(state_dir::default_for(path)));
+        let loaded = match source.load(&name, &saved.dir, &FileCopies::new()) {
             Ok(loaded) => loaded,
             Err(_) => {
                 let copies = self.extract_copies(&saved).map_err(|error| unusable(&error))?;
-                let loaded = saved
-                    .source
-                    .load(&name, &saved.dir, &copies)
-                    .map_err(|errors| unusable(&errors))?;
+                let loaded =
+                    source.load(&name, &saved.dir, &copies).map_err(|errors| unusable(&errors))?;
                 Loaded { plan: loaded.plan.prefer_originals(copies), ..loaded }
             }
         };

@@ -91,6 +91,11 @@ impl Takeover {
         self.offer.owner.clone()
     }
 
+    /// Duplicates the lock of the running process's state directory, if it has one.
+    pub(crate) fn duplicate_lock(&self) -> Option<File> {
+        self.state_lock.lock().as_ref()?.try_clone().ok()
+    }
+
     /// A registry with the sockets of the running process.
     pub(crate) fn sockets(&self) -> SocketRegistry {
         self.sockets.clone()

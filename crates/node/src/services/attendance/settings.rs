@@ -22,9 +22,12 @@ pub(super) fn describe(plan: &Plan) -> Settings {
         ("access_log", presence(plan.access_log.is_some())),
         ("geoip", presence(!plan.geoip_files.is_empty())),
         ("tracing", presence(plan.tracing.is_some())),
-        ("state_dir", presence(plan.acme.state_dir.is_some())),
         ("cluster.forget_after", forget_after.unwrap_or_else(|| NOT_SET.to_owned())),
     ];
+    // An older peer with the same file has no directory, which is no mistake during an upgrade.
+    if plan.default_state_dir().is_none() {
+        settings.push(("state_dir", presence(plan.acme.state_dir.is_some())));
+    }
     if let Some(log) = &plan.access_log {
         let options = &plan.access_log_options;
         let mut fields: Vec<&str> = options.fields.iter().map(|(name, _)| &**name).collect();

@@ -29,6 +29,7 @@ pub const ITEMS: &[Item] = &[
     OTHER_CLUSTERS,
     INVITED,
     LOCK,
+    GIT_IGNORE,
     LAST_GOOD,
     PENDING_BACKUP,
     LAST_BACKUP,
@@ -277,6 +278,16 @@ pub const INVITED: Item = Item {
 pub const LOCK: Item = Item {
     name: "lock",
     contents: "the lock of the directory",
+    scope: Scope::Host,
+    repair: Repair::Never,
+    damage: Damage::Discard,
+    backup: Backup::Omit,
+};
+
+/// Keeps a default directory out of the repository that contains the configuration.
+pub const GIT_IGNORE: Item = Item {
+    name: ".gitignore",
+    contents: "the exclusion from Git",
     scope: Scope::Host,
     repair: Repair::Never,
     damage: Damage::Discard,

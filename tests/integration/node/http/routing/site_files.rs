@@ -99,7 +99,7 @@ async fn site_wins_over_a_route_without_a_host_and_explain_names_both_files() {
     let (_, response) = admin(&node).call_with::<Explain>("", &request).await.unwrap();
     let (text, dir) = (render_explanation(&response), node.file.parent().unwrap().display());
     assert!(text.contains(&format!("shop.test ({dir}/shop.yaml:3)")), "{text}");
-    assert!(text.contains(&format!("admin ({dir}/lb.yaml:4): ")), "{text}");
+    assert!(text.contains(&format!("admin ({dir}/lb.yaml:5): ")), "{text}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

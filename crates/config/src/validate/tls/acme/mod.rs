@@ -43,7 +43,7 @@ pub(in crate::validate) fn plan(
         let Some(acme) = &tls.acme else { continue };
         let field = format!("rules[{index}].tls.acme");
         if is_first {
-            check_prerequisites(file, &field, diagnostics);
+            check_prerequisites(&field, diagnostics);
         }
         is_first = false;
         check_has_names(acme, &field, diagnostics);
@@ -101,13 +101,8 @@ pub(in crate::validate) fn plan(
 }
 
 /// Reports the node settings that ACME requires. A rejected value already has its own error.
-fn check_prerequisites(file: &File, field: &str, diagnostics: &mut Diagnostics<'_>) {
-    if !crate::validate::state_dir::is_set(file, diagnostics) {
-        let message = "requires `state_dir`, where the node stores its account and certificates";
-        let hint = "add `state_dir: /var/lib/tidegate` at the top level; if this file holds shared \
-                    rules, validate it with `tidegate apply --dry-run` instead";
-        diagnostics.error(field, message, hint);
-    }
+fn check_prerequisites(field: &str, diagnostics: &mut Diagnostics<'_>) {
+    crate::validate::state_dir::require(field, "stores its account and certificates", diagnostics);
     if diagnostics.lacks_gossip_keys {
         let message = "requires `cluster.keys_file` or `cluster.secret`, because nodes send private \
                        keys to each other";

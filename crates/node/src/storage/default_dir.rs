@@ -1,0 +1,160 @@
+//! Decides at startup whether a node can use its default state directory.
+//!
+//! Nobody has chosen that directory, so it may be read-only or belong to another node. The node then
+//! runs without one, unless a restart would give wrong results.
+
+use std::fs::{self, File, TryLockError};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::time::Duration;
+
+use tidegate_base::common::whole_file::{self, Access};
+use tidegate_cluster::state::StateDir;
+use tidegate_config::{Plan, state_dir};
+use tidegate_net::is_writable;
+use tokio::time::sleep;
+
+use super::registry::GIT_IGNORE;
+use super::state_file::create_dir;
+use crate::change::warnings::LimitSummary;
+use crate::services::credentials::uses_store;
+
+const LOG_TARGET: &str = "tidegate::node::state_file";
+
+/// A restart must not restore a quota whose window has at least this length.
+const MIN_SAVED_WINDOW_MS: u64 = 3_600_000;
+/// A node that has just been stopped may hold its lock for another moment.
+const MAX_LOCK_RETRIES: u32 = 20;
+const LOCK_RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// Excludes other starting nodes from a directory, until this node has locked it with [`StateDir`].
+pub(crate) struct Reservation {
+    _directory: File,
+}
+
+/// Creates and reserves the default directory of `plan`, or removes it from the plan if it is
+/// unusable. `inherited_lock` is the lock that the running process of an upgrade has passed on.
+///
+/// # Errors
+/// The directory is unusable, and the plan needs one.
+pub(crate) async fn claim(
+    plan: &mut Plan,
+    inherited_lock: Option<File>,
+) -> Result<Option<Reservation>, String> {
+    let Some(dir) = plan.default_state_dir() else { return Ok(None) };
+    match reserve(dir, inherited_lock).await {
+        Ok(reservation) => {
+            tracing::info!(target: LOG_TARGET, path = %dir.display(), "state directory");
+            Ok(reservation)
+        }
+        Err(reason) => {
+            let failure = format!("the default state directory {} {reason}", dir.display());
+            run_without(plan, &failure)?;
+            tracing::warn!(
+                target: LOG_TARGET, reason = failure,
+                "bans and usage will be lost in a restart; set `state_dir` to a directory or to `none`"
+            );
+            Ok(None)
+        }
+    }
+}
+
+/// Applies the decision of [`claim`] about `boot_plan` to a reloaded `plan`.
+///
+/// # Errors
+/// The node runs without its default directory, and the plan needs one.
+pub(crate) fn follow_boot(boot_plan: &Plan, plan: &mut Plan) -> Result<(), String> {
+    match boot_plan.state_dir_failure() {
+        Some(failure) if plan.default_state_dir().is_some() => {
+            run_without(plan, &format!("at startup, {failure}"))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Describes the state of `plan` that must not be lost in a restart, if there is any.
+pub fn essential_state(plan: &Plan) -> Option<&'static str> {
+    if plan.cluster.as_ref().is_some_and(|cluster| cluster.shared_config) {
+        Some("the shared configuration")
+    } else if plan.acme.may_order() {
+        Some("the ACME certificates")
+    } else if uses_store(plan) {
+        Some("the stored API keys")
+    } else if plan.rules.pools().any(|pool| pool.active_standby) {
+        Some("the choice of the active backend")
+    } else if LimitSummary::new(&plan.rules, None).max_window_ms() >= MIN_SAVED_WINDOW_MS {
+        Some("the usage of a quota of an hour or more")
+    } else {
+        None
+    }
+}
+
+fn run_without(plan: &mut Plan, failure: &str) -> Result<(), String> {
+    if let Some(state) = essential_state(plan) {
+        return Err(format!(
+            "cannot save {state}: {failure}; set `state_dir` to a writable directory for this \
+             node alone, or set `state_dir: none` to save nothing"
+        ));
+    }
+    plan.give_up_default_state_dir(failure);
+    Ok(())
+}
+
+/// Returns the reason if the node cannot use `dir`.
+async fn reserve(dir: &Path, inherited_lock: Option<File>) -> Result<Option<Reservation>, String> {
+    let is_new = !dir.exists();
+    match create_dir(dir) {
+        Ok(()) => {}
+        // A full disk must not keep the node from starting. Failed writes are reported and retried.
+        Err(error) if is_disk_full(&error) => return Ok(None),
+        Err(error) => return Err(format!("cannot be created: {error}")),
+    }
+    if !is_writable(dir) {
+        return Err("is not writable".to_owned());
+    }
+    let directory = File::open(dir).map_err(|error| format!("cannot be opened: {error}"))?;
+    // The volume that `$STATE_DIRECTORY` names may belong to root, and be writable for a group.
+    if state_dir::from_environment().is_none() {
+        check_owner(dir)?;
+    }
+    let mut retries = 0;
+    while !try_reserve(&directory, dir, inherited_lock.as_ref()) {
+        if retries == MAX_LOCK_RETRIES {
+            return Err("is used by another running node".to_owned());
+        }
+        retries += 1;
+        sleep(LOCK_RETRY_DELAY).await;
+    }
+    if is_new {
+        // The configuration may be in a repository, and the directory contains private keys.
+        let _ = whole_file::replace(&GIT_IGNORE.path(dir), b"*\n", Access::PRIVATE);
+    }
+    Ok(Some(Reservation { _directory: directory }))
+}
+
+/// Locks the open `directory` at `path`, and returns whether no other node is starting or running
+/// with it.
+fn try_reserve(directory: &File, path: &Path, inherited_lock: Option<&File>) -> bool {
+    // Other errors mean that the file system has no locks.
+    if matches!(directory.try_lock(), Err(TryLockError::WouldBlock)) {
+        return false;
+    }
+    match inherited_lock.and_then(|lock| lock.try_clone().ok()) {
+        Some(lock) => StateDir::open_with_lock(path, lock).is_ok(),
+        None => StateDir::open(path).is_ok(),
+    }
+}
+
+/// Another user could plant state in the directory, and could not read the files that root writes.
+fn check_owner(dir: &Path) -> Result<(), String> {
+    let owner = fs::metadata(dir).map_err(|error| format!("cannot be opened: {error}"))?.uid();
+    if owner != rustix::process::geteuid().as_raw() {
+        return Err(format!("belongs to another user (ID {owner})"));
+    }
+    Ok(())
+}
+
+fn is_disk_full(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
+}
