@@ -252,6 +252,8 @@ pub enum TokenUse {
     Leased {
         /// When to report the tokens.
         report_at: Instant,
+        /// A response waits for the key's level, so the owner must get its report immediately.
+        is_awaited: bool,
     },
     /// The request did not use its reserved token.
     Released,

@@ -51,6 +51,7 @@ pub use client_key::{ClientOptions, client_network, client_subnet};
 pub use cluster_api::{
     ClusterSize, LevelSink, LevelUpdate, LimitSpec, NoCluster, UsageReport, UsageSource,
 };
+pub use limiter::cluster::awaited_levels::LevelWait;
 pub use limiter::cluster::lease_gate::LeaseGrant;
 pub use limiter::cluster::owner_client::{OwnerClient, OwnerFuture, OwnerReply, OwnerRequest};
 pub use limiter::cluster::slow_leases::{LeaseAck, MAX_SLOW_LEASE, slow_lease_size};

@@ -33,6 +33,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use cluster::awaited_levels::AwaitedLevels;
 use cluster::exact::ExactChannel;
 use cluster::owner_client::{OwnerClient, OwnerReply, OwnerRequest};
 use cluster::rate_share::FULL_RATE;
@@ -188,6 +189,7 @@ struct LimiterState {
     full_until: AtomicU64,
     bookings: Bookings,
     waiting_lines: WaitingLines,
+    awaited_levels: Arc<AwaitedLevels>,
     /// Recently rejected clients.
     refusals: Refusals,
     /// The number of metered costs and refunds.
@@ -239,6 +241,7 @@ impl Limiter {
             full_until: AtomicU64::new(0),
             bookings: Bookings::default(),
             waiting_lines: WaitingLines::default(),
+            awaited_levels: Arc::default(),
             refusals: Refusals::default(),
             charges: AtomicU64::new(0),
             node_period: AtomicU64::new(stable_hash(secret, &origin.unix_ms.to_le_bytes())),

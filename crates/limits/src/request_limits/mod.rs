@@ -40,7 +40,7 @@ pub use self::reservation::{MAX_CHARGE, Reservation};
 pub use super::limiter::reload::renames::find_counterparts;
 use super::limiter::table::TableKey;
 use super::limiter::{LockedKey, Remaining};
-use super::{Action, LimitSubject, Limiter};
+use super::{Action, LevelWait, LimitSubject, Limiter};
 use tidegate_base::common::LimitId;
 
 /// Maximum number of limits on one request.
@@ -258,6 +258,16 @@ impl RequestLimits {
             let (window, reset) = (ceil_seconds(window), ceil_seconds(reset));
             Some(RemainingQuota { limit, quota, window, remaining: tokens, reset })
         })
+    }
+
+    /// The waits after which [`RequestLimits::quotas`] has the cluster's count of every advertised
+    /// limit.
+    pub fn level_waits(&self, keys: &RequestKeys, now: Instant) -> Vec<LevelWait> {
+        let wait = |index: usize| {
+            let key = keys.hashes[index]?;
+            self.limiter(keys, index, key).level_wait(key, now)
+        };
+        (0..self.limits.len()).filter_map(wait).collect()
     }
 
     /// Locks the bucket of `key` in the limit at `index`, for a request with this route's cost.

@@ -15,7 +15,7 @@ use tidegate_http::uri::path::has_dot_segments;
 use super::downstream::disposition::Disposition;
 use super::downstream::forwarded_client::ForwardedClient;
 use super::error::{ProxyError, RequestReason};
-use super::filter::{RequestContext, ResponseSource, refund_quota};
+use super::filter::{RequestContext, ResponseSource, quota_wait, refund_quota, shows_quota};
 use super::forward::forward;
 use super::request::buffer;
 use super::response::end::{deliver, is_blocked};
@@ -191,6 +191,12 @@ async fn send_reply(cx: &mut RequestContext<'_>, reply: Reply) -> Disposition {
             }
             _ => meter.refund(),
         }
+    }
+    // The wait comes first, because the owner's count would replace the refund in the local table.
+    if shows_quota(&reply)
+        && let Some(wait) = quota_wait(cx)
+    {
+        wait.await;
     }
     refund_quota(cx, &reply);
     match reply {

@@ -164,8 +164,14 @@ impl Claim {
                 self.report = outcome.report;
             }
         }
-        if let TokenUse::Leased { report_at } = outcome.token {
-            return self.record_leased(report_at);
+        match outcome.token {
+            TokenUse::Leased { report_at, is_awaited: false } => {
+                return self.record_leased(report_at);
+            }
+            TokenUse::Leased { report_at, is_awaited: true } => {
+                return self.record_awaited(report_at, outcome.cost);
+            }
+            _ => {}
         }
         if outcome.token.adds_usage() {
             self.mark_outdated();
@@ -299,21 +305,23 @@ impl Claim {
             must_retry.then_some(self.retry_at),
             self.paced_until,
             self.report_at(),
+            self.copy_at(),
         ];
         deadlines.into_iter().flatten().min()
     }
 
-    /// Whether requests or owners still wait for a message.
+    /// Whether requests or owners still wait for a message. A deferred copy has its own timer.
     fn is_exchanging(&self) -> bool {
         !self.waiting.is_empty()
             || !self.held.is_empty()
             || self.unsettled > 0
             || (self.is_owner_missing && self.refunded > 0)
-            || !self.replicas.iter().all(Replica::is_settled)
+            || (self.copy_at().is_none() && !self.replicas.iter().all(Replica::is_settled))
     }
 
     fn mark_outdated(&mut self) {
         self.replicas.iter_mut().for_each(|replica| replica.is_outdated = true);
+        self.end_deferral();
     }
 
     fn replica_mut(&mut self, node: Actor) -> Option<&mut Replica> {

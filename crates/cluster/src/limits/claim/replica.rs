@@ -72,6 +72,11 @@ impl Replica {
         self.is_idle() && self.reserved == 0 && !self.is_outdated
     }
 
+    /// The admitted tokens that the node has, once it has received all rows.
+    pub(super) fn sent_admissions(&self) -> u64 {
+        self.in_flight.last().map_or(self.admitted, |sent| sent.admitted.max(self.admitted))
+    }
+
     /// Whether the node may have a reservation that only a further row can end.
     pub(super) fn may_reserve(&self) -> bool {
         self.reserved > 0 || self.in_flight.iter().any(|sent| sent.row.wanted > 0)

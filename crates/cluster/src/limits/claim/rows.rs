@@ -60,7 +60,7 @@ impl Claim {
         is_responsive: impl Fn(Actor) -> bool,
         mut send: impl FnMut(Actor, ClaimRow, Urgency),
     ) {
-        self.include_leased_tokens();
+        self.include_leased_tokens(now, context.targets.owner_missing);
         self.update_replicas(now, &context.targets, is_responsive);
         // After a partial grant, one message (the probe) releases that part and requests nothing,
         // so that two nodes do not block each other with their parts.
@@ -73,6 +73,9 @@ impl Claim {
             if let Some(row) = self.next_row(now, index, context) {
                 send(self.replicas[index].node, row, self.urgency_of(&row, context));
             }
+        }
+        if self.deferred_nodes().next().is_none() {
+            self.end_deferral();
         }
         if self.replicas.iter().all(|replica| !replica.is_outdated) {
             self.urgency = Urgency::Deferrable;
@@ -87,6 +90,7 @@ impl Claim {
                 || (replica.reserved > 0 && now >= replica.updated_at + RENEW_INTERVAL)
         };
         self.is_owner_missing
+            || self.lease.is_awaited
             || !self.waiting.is_empty()
             || self.replicas.iter().enumerate().any(needs_row)
     }
@@ -102,7 +106,9 @@ impl Claim {
         let renew_interval =
             if self.held.is_empty() { METERED_RENEW_INTERVAL } else { RENEW_INTERVAL };
         let needs_renewal = held > 0 && now >= replica.updated_at + renew_interval;
-        let has_changed = wanted > 0 || replica.is_outdated || held != replica.reserved;
+        let is_awaited = is_grantor && self.lease.is_awaited;
+        let has_changed =
+            wanted > 0 || is_awaited || replica.is_outdated || held != replica.reserved;
         let needs_exchange = forward || needs_renewal || (is_grantor && self.is_probing);
         if !(has_changed || (needs_exchange && replica.is_idle())) {
             return None;
@@ -114,6 +120,7 @@ impl Claim {
         }
 
         self.last_row.0 += 1;
+        self.lease.is_awaited &= !is_awaited;
         let mut holdings = replica.holdings();
         holdings.is_certain = self.is_certain && is_grantor && context.round_trip >= DISTANT;
         if wanted > 0 {
@@ -137,6 +144,7 @@ impl Claim {
                 refunded: self.refunded - replica.refunded,
             },
             holdings,
+            is_awaited,
         };
         let sent = InFlight {
             id: self.last_row,
@@ -197,7 +205,8 @@ impl Claim {
         });
         for node in targets.nodes() {
             if self.replicas.iter().all(|replica| replica.node != node) {
-                let is_outdated = self.replicated < self.admitted || self.refunded > 0;
+                let is_outdated =
+                    self.replicated + self.lease.deferred < self.admitted || self.refunded > 0;
                 self.replicas.push(Replica::new(now, node, self.replicated, is_outdated));
             }
         }

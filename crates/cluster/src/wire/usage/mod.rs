@@ -65,8 +65,9 @@ pub struct UsageMessage {
     /// includes this field in its status messages.
     #[serde(default)]
     pub holdings: Option<HoldingsList>,
-    /// [`GrantRow::renews_lease`] of each row, starting at the lowest bit. Version 0.7.0 grants
-    /// leases only if each peer includes this field in its status messages.
+    /// [`GrantRow::renews_lease`] or [`ClaimRow::is_awaited`] of each row, starting at the lowest
+    /// bit. Version 0.7.0 grants leases only if each peer includes this field in its status
+    /// messages, and ignores it in claims.
     #[serde(default)]
     pub renewals: Option<u32>,
 }
@@ -119,11 +120,10 @@ impl UsageMessage {
                     let rows = rows.iter().map(|row| row.holdings).collect();
                     self.holdings = Some(HoldingsList { rows, padding: 0 });
                 }
+                self.renewals = pack_bits(rows.iter().map(|row| row.is_awaited));
             }
             Body::Response(Response::Grants { rows, .. }) => {
-                let bits =
-                    rows.iter().rev().fold(0, |bits, row| bits << 1 | u32::from(row.renews_lease));
-                self.renewals = (bits != 0).then_some(bits);
+                self.renewals = pack_bits(rows.iter().map(|row| row.renews_lease));
             }
             // Version 0.7.0 checks that both fields are present.
             Body::Request(Request::Status) | Body::Response(Response::Status { .. }) => {
@@ -142,15 +142,26 @@ impl UsageMessage {
                 rows.iter_mut().zip(&self.terms).for_each(|(row, terms)| row.terms = *terms);
                 let holdings = self.holdings.iter().flat_map(|list| &list.rows);
                 rows.iter_mut().zip(holdings).for_each(|(row, holdings)| row.holdings = *holdings);
+                let bits = unpack_bits(self.renewals);
+                rows.iter_mut().zip(bits).for_each(|(row, bit)| row.is_awaited = bit);
             }
             Body::Response(Response::Grants { rows, .. }) => {
-                for (row, bit) in rows.iter_mut().zip(0..u32::BITS) {
-                    row.renews_lease = self.renewals.is_some_and(|bits| bits >> bit & 1 == 1);
-                }
+                let bits = unpack_bits(self.renewals);
+                rows.iter_mut().zip(bits).for_each(|(row, bit)| row.renews_lease = bit);
             }
             _ => {}
         }
     }
+}
+
+/// Returns `None` if no flag is set.
+fn pack_bits(flags: impl DoubleEndedIterator<Item = bool>) -> Option<u32> {
+    let bits = flags.rev().fold(0, |bits, flag| bits << 1 | u32::from(flag));
+    (bits != 0).then_some(bits)
+}
+
+fn unpack_bits(bits: Option<u32>) -> impl Iterator<Item = bool> {
+    (0..u32::BITS).map(move |index| bits.unwrap_or(0) >> index & 1 == 1)
 }
 
 /// The sender's progress through its own log of resets and the recipient's log.
@@ -306,6 +317,10 @@ pub struct ClaimRow {
     /// The value is sent in [`UsageMessage::holdings`].
     #[serde(skip)]
     pub holdings: Holdings,
+    /// A client's response waits for the key's level. The value is sent in
+    /// [`UsageMessage::renewals`].
+    #[serde(skip)]
+    pub is_awaited: bool,
 }
 
 impl ClaimRow {
@@ -322,7 +337,7 @@ impl ClaimRow {
 
     /// Whether the row only reports admissions, so that no request waits for the response.
     pub fn is_report(&self) -> bool {
-        self.wanted == 0 && self.unacked > 0
+        self.wanted == 0 && self.unacked > 0 && !self.is_awaited
     }
 
     fn has_holdings(&self) -> bool {
@@ -478,6 +493,7 @@ mod tests {
             recent: MAX,
             held: MAX,
             wanted: MAX,
+            is_awaited: true,
             ..ClaimRow::default()
         };
         let with_terms =

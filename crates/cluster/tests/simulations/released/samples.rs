@@ -411,6 +411,7 @@ const CLAIM: ClaimRow = ClaimRow {
     forward: false,
     terms: ClaimTerms { max_delay_ms: 0, refunded: 0 },
     holdings: Holdings { in_flight: 0, in_flight_since: 0, padding: [0; 3], is_certain: false },
+    is_awaited: false,
 };
 const GRANT: GrantRow = GrantRow { granted: 2, used: 1.5, retry: true, renews_lease: false };
 const RECALL_PROGRESS: RecallProgress =

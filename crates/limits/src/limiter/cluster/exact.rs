@@ -40,7 +40,7 @@ impl OutcomeQueue {
     /// Queues an outcome, and returns whether the cluster thread must be woken.
     fn push(&mut self, outcome: TokenOutcome) -> bool {
         self.outcomes.push(outcome);
-        let TokenUse::Leased { report_at } = outcome.token else { return true };
+        let TokenUse::Leased { report_at, is_awaited: false } = outcome.token else { return true };
         self.report_at = Some(self.report_at.map_or(report_at, |at| at.min(report_at)));
         self.take_at.take_if(|take_at| report_at < *take_at).is_some()
             || self.outcomes.len() == WAKEUP_LENGTH

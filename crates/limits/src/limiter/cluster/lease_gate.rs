@@ -30,6 +30,8 @@ pub struct LeaseGrant {
     pub since: Instant,
     /// When the permission ends, unless the agent extends it.
     pub until: Instant,
+    /// How long after an admission a response may wait for the level of its key.
+    pub level_timeout: Duration,
 }
 
 #[derive(Debug, Default)]
@@ -40,6 +42,7 @@ pub(in crate::limiter) struct LeaseGate {
     nodes: AtomicU32,
     since_us: AtomicU64,
     until_us: AtomicU64,
+    level_timeout_us: AtomicU64,
     /// For each slot, the second at which its latest recall expires.
     recalls: OnceLock<Box<[AtomicU32]>>,
 }
@@ -57,6 +60,7 @@ impl LeaseGate {
     pub(in crate::limiter) fn open(&self, grant: LeaseGrant) {
         self.digest.store(grant.digest, Ordering::Relaxed);
         self.nodes.store(grant.nodes, Ordering::Relaxed);
+        self.level_timeout_us.store(grant.level_timeout.as_micros() as u64, Ordering::Relaxed);
         self.since_us.store(self.elapsed(grant.since).as_micros() as u64, Ordering::Relaxed);
         self.until_us.store(self.elapsed(grant.until).as_micros() as u64, Ordering::Release);
     }
@@ -71,6 +75,11 @@ impl LeaseGate {
         let is_open = (elapsed.as_micros() as u64) < self.until_us.load(Ordering::Acquire)
             && self.digest.load(Ordering::Relaxed) == digest;
         is_open.then_some(OpenGate { gate: self, now, elapsed })
+    }
+
+    /// The [`LeaseGrant::level_timeout`] of the last grant.
+    pub(super) fn level_timeout(&self) -> Duration {
+        Duration::from_micros(self.level_timeout_us.load(Ordering::Relaxed))
     }
 
     /// Marks a key as recalled for at least `ttl_secs`.
@@ -135,7 +144,7 @@ mod tests {
 
     fn open_gate(since: Instant, until: Instant) -> LeaseGate {
         let gate = LeaseGate::default();
-        gate.open(LeaseGrant { digest: 7, nodes: 3, since, until });
+        gate.open(LeaseGrant { digest: 7, nodes: 3, since, until, level_timeout: SECOND });
         gate
     }
 

@@ -1,5 +1,6 @@
 //! A limiter's side of cluster-wide limits: reports to the owners of keys, and requests to them.
 
+pub(crate) mod awaited_levels;
 pub(super) mod coordination;
 pub(super) mod exact;
 pub(crate) mod lease_gate;

@@ -4,6 +4,7 @@
 //! the lease. Every token is reported, and the owner's acknowledgment renews the lease.
 
 use std::sync::atomic::Ordering;
+use std::task::Waker;
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::KeyHash;
@@ -25,9 +26,6 @@ const MIN_REPORT_DELAY: Duration = Duration::from_millis(5);
 const URGENT_SHARE: f64 = 0.02;
 /// No lease is used this close to the end of a fixed window, so that its report counts there.
 const WINDOW_MARGIN: Duration = Duration::from_millis(500);
-/// Response headers rely on the owner's level for this time. A client that sends up to two requests
-/// per second therefore sees an exact countdown.
-const LEVEL_TTL: Duration = Duration::from_millis(500);
 /// A smaller quota has no leases if it is advertised, because a lag of a few tokens would be obvious.
 const MIN_ADVERTISED_BURST: f64 = 100.0;
 /// A key has no lease for this time after any other reply than a renewal. By then, its recall has
@@ -46,6 +44,8 @@ pub struct LeaseAck {
     pub total: u32,
     /// The tokens left after those admissions, if the response states them.
     pub level: Option<f64>,
+    /// The response also decides requests, whose workers then apply the level.
+    pub decides_requests: bool,
     /// Whether the node may spend further tokens without a query.
     pub is_renewed: bool,
 }
@@ -68,7 +68,7 @@ impl SlowLease<'_> {
         cost: u32,
     ) -> bool {
         let mut spent = 0;
-        let mut renewal_age = None;
+        let mut is_renewed = false;
         if let Some(Entry { slot, reports }) = entry {
             if self.meter.tokens_left(slot.used, self.now) < cost.into() {
                 return false;
@@ -79,27 +79,24 @@ impl SlowLease<'_> {
                     return false;
                 }
                 // While the gate was closed, the key may have been recalled under another ID.
-                (LastReply::Renewal, age) if age <= self.gate.age() => renewal_age = Some(age),
+                (LastReply::Renewal, age) if age <= self.gate.age() => is_renewed = true,
                 _ => {}
             }
         }
         if spent.saturating_add(cost) > self.size {
             return false;
         }
-        if self.limiter.advertises_quota {
-            return renewal_age.is_some_and(|age| age < LEVEL_TTL);
-        }
         // A recall replaces the key's last reply, so a renewal is newer than any recall.
-        renewal_age.is_some()
-            || !self.gate.may_be_recalled((self.limiter.plan.id, KeyHash(key.hash())))
+        is_renewed || !self.gate.may_be_recalled((self.limiter.plan.id, KeyHash(key.hash())))
     }
 
     /// When to report `cost` tokens that this node spends now.
     pub(in crate::limiter) fn report_time(&self, entry: Option<&Entry<'_>>, cost: u32) -> Instant {
         let SlowLease { meter, .. } = self;
         let spent = entry.map_or(0.0, |entry| f64::from(entry.reports.unacked(entry.slot)));
-        if spent + f64::from(cost) > (meter.burst() * URGENT_SHARE).min(f64::from(self.size) / 2.0)
-        {
+        // An owner acknowledges awaited tokens before its backup has them, so they need half the share.
+        let share = if self.limiter.advertises_quota { URGENT_SHARE / 2.0 } else { URGENT_SHARE };
+        if spent + f64::from(cost) > (meter.burst() * share).min(f64::from(self.size) / 2.0) {
             return self.gate.report_time(Duration::ZERO);
         }
         let mut delay = MAX_REPORT_DELAY;
@@ -145,13 +142,24 @@ impl Limiter {
         (digest != 0).then_some(digest)
     }
 
-    /// Applies the owner's response to a report of `key`.
+    /// Applies the owner's response to a report of `key`, and wakes the responses that wait for it.
     pub(in crate::limiter) fn acknowledge_lease(&self, now: Instant, key: KeyHash, ack: LeaseAck) {
         let (now, key) = (self.ticks(now), TableKey::new(key.0));
         let location = self.state.table.locate(key);
         let mut shard = self.state.table.lock(location);
         let meter = *shard.meter();
-        let Some(mut entry) = shard.find(location, key) else { return };
+        let responses =
+            if self.advertises_quota { self.state.awaited_levels.finish(key) } else { None };
+        if let Some(entry) = shard.find(location, key) {
+            // A waiting response can run before the worker that would apply the level.
+            let level = if ack.decides_requests && responses.is_none() { None } else { ack.level };
+            self.apply_ack(entry, (&meter, now), LeaseAck { level, ..ack });
+        }
+        drop(shard);
+        responses.into_iter().flatten().for_each(Waker::wake);
+    }
+
+    fn apply_ack(&self, mut entry: Entry<'_>, (meter, now): (&Meter, Ticks), ack: LeaseAck) {
         // A refund can have lowered the total since the report.
         let later = (entry.slot.total as u32).wrapping_sub(ack.total).cast_signed().max(0);
         let later = later.cast_unsigned().min(entry.reports.tenure(entry.slot));
@@ -164,7 +172,7 @@ impl Limiter {
         if let Some(level) = ack.level.filter(|level| level.is_finite()) {
             self.replace_level(
                 &mut entry,
-                (&meter, now),
+                (meter, now),
                 meter.at_level(level - f64::from(later), now),
                 0,
             );

@@ -203,7 +203,7 @@ impl LockedKey<'_> {
         if source == Source::Fallback {
             self.report_admission(TokenUse::Unreserved);
         } else if let Source::SlowLease { report_at } = source {
-            self.report_admission(TokenUse::Leased { report_at });
+            self.report_leased(report_at);
         } else {
             entry.record_local_usage(&meter, now, limiter.rate_divisor(leases), cost);
             let lease = leases.map(|sizes| Lease { sizes, meter: &meter, now });

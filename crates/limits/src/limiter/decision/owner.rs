@@ -168,6 +168,18 @@ impl LockedKey<'_> {
         meter.time_to_refill(f64::from(cost) - level, window_left).max(min_wait)
     }
 
+    /// Like [`LockedKey::report_admission`], for tokens from the lease of a slow limit.
+    #[inline(never)]
+    pub(super) fn report_leased(&mut self, report_at: Instant) {
+        let LockedKey { limiter, location, key, now, .. } = *self;
+        let is_awaited = limiter.advertises_quota
+            && self
+                .shard
+                .find(location, key)
+                .is_some_and(|entry| limiter.await_level(key, entry.reports, now));
+        self.report_admission(TokenUse::Leased { report_at, is_awaited });
+    }
+
     /// Counts an admission, and queues its report to the key's owner. If that fails, the key is
     /// marked for a periodic report.
     #[inline(never)]

@@ -28,7 +28,7 @@ use super::signed::may_be_signed;
 use super::sink::LeaderEvent;
 use crate::http::downstream::disposition::Disposition;
 use crate::http::error::{ProxyError, RequestReason};
-use crate::http::filter::{RequestContext, ResponseSource};
+use crate::http::filter::{RequestContext, ResponseSource, quota_wait};
 use crate::http::response::respond::{OutgoingResponse, send_response};
 use crate::http::route::{Groups, Route, RouteCache};
 use crate::outcome::Reason;
@@ -73,6 +73,9 @@ pub(in crate::http) async fn serve(
     let Some(response) = response? else { return Ok(None) };
     if let Some(meter) = &cx.record.meter {
         meter.refund_if_unsent();
+    }
+    if let Some(wait) = quota_wait(cx) {
+        wait.await;
     }
     Ok(Some(deliver(cx, route, cache, response, &headers).await))
 }

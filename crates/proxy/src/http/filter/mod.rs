@@ -46,7 +46,7 @@ use cors::{CorsFilter, Preflights};
 pub(super) use fair_queue::ticket_for_address;
 pub(super) use kind::FilterKind;
 use rate_limit::RateLimitFilter;
-pub(super) use rate_limit::refund_quota;
+pub(super) use rate_limit::{quota_wait, refund_quota, shows_quota};
 pub(super) use response::{Response, ResponseSource};
 use rewrite_responses::RewriteResponsesFilter;
 pub(super) use sticky::sticky_pool;

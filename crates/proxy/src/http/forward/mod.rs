@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::task::Context;
 use std::time::Instant;
 
+use futures_util::future::join;
 use tidegate_base::common::memory::MemoryAccount;
 use tidegate_base::common::time;
 use tidegate_http::forward::ClientFraming;
@@ -25,7 +26,7 @@ use super::fetch::{
     Attempt, BackendPolicy, BodyEnd, Caller, CallerIo, ConnectionPolicy, FetchEvent, FetchRequest,
     ReceivedResponse, ResponseDelay, RetryPolicy, fetch,
 };
-use super::filter::{RequestContext, ResponseSource, sticky_pool};
+use super::filter::{RequestContext, ResponseSource, quota_wait, sticky_pool};
 use super::response::end::{abort, deliver, finish, is_blocked};
 use super::response::respond::{Download, OutgoingResponse, body_rules, send_response};
 use super::route::{Action, Groups, Route};
@@ -305,8 +306,14 @@ impl Caller for ProxiedRequest<'_, '_> {
 
     #[inline]
     fn before_response(&self, head: &ResponseHead<'_>) -> Option<ResponseDelay> {
-        let cache = self.cx.http.filters.cache.as_ref()?;
-        invalidate::invalidate(self.cx, self.route, cache, head)
+        let quota = quota_wait(self.cx);
+        let Some(cache) = &self.cx.http.filters.cache else { return quota };
+        match (quota, invalidate::invalidate(self.cx, self.route, cache, head)) {
+            (Some(quota), Some(invalidation)) => Some(Box::pin(async move {
+                join(quota, invalidation).await;
+            })),
+            (quota, invalidation) => quota.or(invalidation),
+        }
     }
 
     /// Sends the backend's response head to the client, with any body bytes that have arrived. Returns

@@ -94,6 +94,8 @@ pub(super) struct Request {
     pub(super) limit_keys: Option<RequestKeys>,
     /// A backend may read other keys than `limit_keys`.
     pub(super) has_second_limit_keys: bool,
+    /// The request was admitted under a limit with `headers: true`.
+    pub(super) advertises_quota: bool,
     /// Set by the sticky session filter.
     pub(super) binding: Option<Binding>,
     /// The result of `hash_by`, which replaces the client in consistent hashing.
@@ -173,6 +175,7 @@ impl Request {
             acme_response: None,
             limit_keys: None,
             has_second_limit_keys: false,
+            advertises_quota: false,
             binding: None,
             hash_key: None,
             ticket: None,

@@ -173,6 +173,10 @@ impl Holder {
             }
             for (Destination { to, limit, .. }, (rows, urgency)) in outgoing {
                 let Some(info) = cx.tables.limit_info(now, limit, cx.levels) else { continue };
+                if rows.iter().any(|row| row.is_awaited) {
+                    self.claims.hasten_copies(to);
+                    self.claims.hasten_copies(cx.tables.local());
+                }
                 for rows in rows.chunks(ClaimRow::max_per_message(&rows)) {
                     self.send_claims(cx, owner, now, (to, urgency), &info, rows);
                 }
@@ -232,11 +236,11 @@ impl Holder {
                 cx.levels.correct_level(now, key, level, row.total);
             }
             if is_acknowledged {
-                // A grant or a rejection carries its level to the worker.
-                let has_level = row.wanted == 0 && same_window && !cx.is_outdated(request.0, key.1);
+                let has_level = same_window && !cx.is_outdated(request.0, key.1);
                 let ack = LeaseAck {
                     total: row.total,
                     level: has_level.then_some(level),
+                    decides_requests: row.wanted > 0,
                     is_renewed: grant.renews_lease,
                 };
                 cx.levels.acknowledge_lease(now, key, ack);
@@ -307,7 +311,7 @@ impl Holder {
         };
         let ClaimedLimit { meter, is_leased, has_plans, .. } = limit;
         let round_trip = grantor.map_or(Duration::ZERO, |grantor| cx.transport.links.rtt(grantor));
-        let max_wait = if *is_leased { MAX_LEASED_WAIT + 4 * round_trip } else { MAX_WAIT };
+        let max_wait = if *is_leased { max_leased_wait(round_trip) } else { MAX_WAIT };
         self.claims.replies.extend(claim.expire(now, max_wait).map(|id| (id, OwnerReply::Nobody)));
         let context = RowContext {
             targets,
@@ -317,13 +321,18 @@ impl Holder {
                 .then(|| (meter.burst() * MAX_UNREPORTED_SHARE) as u16),
         };
         let is_responsive = |node| cx.is_responsive(node);
+        let mut is_awaited = false;
         claim.send_rows(now, &context, is_responsive, |to, row, urgency| {
+            is_awaited |= row.is_awaited;
             let (rows, highest) = outgoing
                 .entry(Destination { is_last: *has_plans && row.wanted > 0, to, limit: key.0 })
                 .or_default();
             rows.push(row);
             *highest = urgency.max(*highest);
         });
+        if is_awaited {
+            self.claims.list_deferred_copies(key);
+        }
     }
 
     /// Sends token requests and admission counts to the owner `to`. If that is this node, they are
@@ -354,6 +363,11 @@ impl Holder {
             self.apply_grants(cx, now, (to, seq), (info, window_left), rows.iter().zip(grants));
         }
     }
+}
+
+/// The maximum wait for the tokens of a leased limit, or for the level that a response states.
+pub(super) fn max_leased_wait(round_trip: Duration) -> Duration {
+    MAX_LEASED_WAIT + 4 * round_trip
 }
 
 /// The node that grants the tokens of `key`: its owner, its backup, or else the next member in rank,

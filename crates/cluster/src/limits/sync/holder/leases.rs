@@ -8,6 +8,7 @@ use tidegate_base::common::{Actor, KeyHash, LimitId};
 use tidegate_limits::{LeaseGrant, UsageSource};
 
 use super::Holder;
+use super::claims::max_leased_wait;
 use super::open_claims::Claims;
 use crate::limits::LimitedKey;
 use crate::limits::sync::context::Context;
@@ -121,7 +122,8 @@ impl Holder {
         let since = *self.leases.open_since.get_or_insert(now);
         self.leases.open_basis = cx.tables.lease_basis();
         let nodes = cx.tables.owners().members().len() as u32;
-        cx.levels.open_leases(LeaseGrant { digest, nodes, since, until });
+        let level_timeout = max_leased_wait(cx.transport.links.slowest_rtt());
+        cx.levels.open_leases(LeaseGrant { digest, nodes, since, until, level_timeout });
     }
 
     /// Closes the leases until `until`, and reports their tokens.

@@ -53,6 +53,7 @@ impl Holder {
     /// Releases the memory that is no longer needed.
     pub(super) fn end_interval(&mut self) {
         release_spare_capacity(&mut self.claims.open);
+        self.claims.prune_deferred_copies();
     }
 
     /// Moves the claims of limits whose ID has changed.

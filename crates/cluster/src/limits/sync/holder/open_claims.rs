@@ -20,6 +20,8 @@ pub(super) struct Claims {
     pub(super) changed: Vec<LimitedKey>,
     pub(super) timers: BTreeSet<(Instant, LimitedKey)>,
     pub(super) replies: Vec<(RequestId, OwnerReply)>,
+    /// The claims that may have a deferred copy for each node.
+    deferred_copies: BTreeMap<Actor, Vec<LimitedKey>>,
 }
 
 impl Claims {
@@ -29,6 +31,7 @@ impl Claims {
             changed: Vec::new(),
             timers: BTreeSet::new(),
             replies: Vec::new(),
+            deferred_copies: BTreeMap::new(),
         }
     }
 
@@ -56,6 +59,35 @@ impl Claims {
                 self.changed.push(*key);
             }
         }
+    }
+
+    /// Lists the deferred copies of `key` for [`Claims::hasten_copies`].
+    pub(super) fn list_deferred_copies(&mut self, key: LimitedKey) {
+        let Some((claim, _)) = self.open.get(&key) else { return };
+        for node in claim.deferred_nodes() {
+            self.deferred_copies.entry(node).or_default().push(key);
+        }
+    }
+
+    /// Makes the deferred copies for `node` due, because they need no datagram of their own now.
+    pub(super) fn hasten_copies(&mut self, node: Actor) {
+        let Some(keys) = self.deferred_copies.get_mut(&node) else { return };
+        for key in keys.drain(..) {
+            if self.open.get_mut(&key).is_some_and(|(claim, _)| claim.hasten_copy(node)) {
+                self.changed.push(key);
+            }
+        }
+    }
+
+    /// Forgets the listed copies that have been sent at their usual time.
+    pub(super) fn prune_deferred_copies(&mut self) {
+        let is_deferred = |key: &LimitedKey| {
+            self.open.get(key).is_some_and(|(claim, _)| claim.deferred_nodes().next().is_some())
+        };
+        self.deferred_copies.retain(|_, keys| {
+            keys.retain(is_deferred);
+            !keys.is_empty()
+        });
     }
 
     /// Records that the lease of `key` is recalled. Returns whether the key has a claim.
@@ -86,9 +118,10 @@ impl Claims {
         &mut self.open.entry(key).or_insert_with(|| (Box::new(Claim::new(now, report)), None)).0
     }
 
-    /// Adds an outcome to its claim. A token from a lease only sets the claim's timer.
+    /// Adds an outcome to its claim. A token from a lease only sets the claim's timer, unless a
+    /// response waits for its report.
     pub(super) fn record_outcome(&mut self, now: Instant, outcome: TokenOutcome) {
-        let TokenUse::Leased { report_at } = outcome.token else {
+        let TokenUse::Leased { report_at, is_awaited: false } = outcome.token else {
             return self.get_or_create(now, outcome.report).record_outcome(outcome);
         };
         let key = (outcome.report.limit, outcome.report.key);

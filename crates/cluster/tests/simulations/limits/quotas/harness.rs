@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Waker};
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::{KeyHash, LimitId};
@@ -19,7 +21,7 @@ use tidegate_limits::request_limits::{
     Reservation, load_limits,
 };
 use tidegate_limits::{
-    Algorithm, ClockOrigin, LimitPlan, LimitScope, LimiterRegistry, UsageSource as _,
+    Algorithm, ClockOrigin, LevelWait, LimitPlan, LimitScope, LimiterRegistry, UsageSource as _,
 };
 
 use super::plans::OnPlan;
@@ -46,6 +48,9 @@ pub(super) struct Harness {
     pub(super) advertises_quota: bool,
     /// The remaining quota in the response to the last admitted request.
     pub(super) advertised: Option<u64>,
+    responses: Vec<PendingResponse>,
+    /// The time from each admission to its response, if that has had to wait for a level.
+    pub(super) response_waits: Vec<Duration>,
     /// The costs that requests have in turn.
     pub(super) costs: &'static [u32],
     /// The number of requests so far.
@@ -73,6 +78,14 @@ struct Unsettled {
     cost: u32,
     ends_at: Instant,
     reservation: Reservation,
+}
+
+/// The response to an admitted request.
+struct PendingResponse {
+    limits: &'static RequestLimits,
+    keys: RequestKeys,
+    admitted_at: Instant,
+    levels: Vec<LevelWait>,
 }
 
 struct Admission {
@@ -133,6 +146,8 @@ impl Harness {
             waits: Vec::new(),
             advertises_quota: false,
             advertised: None,
+            responses: Vec::new(),
+            response_waits: Vec::new(),
             costs: &[1],
             requests: 0,
             has_outage: false,
@@ -489,6 +504,7 @@ impl Harness {
             self.fabric.wake_if_urgent(request.node);
         }
         self.fabric.run(STEP);
+        self.send_responses();
         let now = self.fabric.now;
         for (node, id, reply) in std::mem::take(&mut self.fabric.owner_replies) {
             if self.nodes[node].is_paused(now) {
@@ -533,7 +549,26 @@ impl Harness {
     }
 
     pub(super) fn finish_requests(&mut self) {
-        self.run_until("all requests are decided", |harness| harness.waiting.is_empty());
+        self.run_until("all requests are decided", |harness| {
+            harness.waiting.is_empty() && harness.responses.is_empty()
+        });
+    }
+
+    /// Sends the responses whose levels have arrived or are late.
+    fn send_responses(&mut self) {
+        let (now, mut task) = (self.fabric.now, Context::from_waker(Waker::noop()));
+        let is_ready = |response: &mut PendingResponse| {
+            let mut levels = response.levels.iter_mut();
+            levels
+                .all(|level| now >= level.deadline() || Pin::new(level).poll(&mut task).is_ready())
+        };
+        for response in self.responses.extract_if(.., is_ready) {
+            let mut quotas = response.limits.quotas(&response.keys, now);
+            self.advertised = quotas.next().map(|quota| quota.remaining);
+            if !response.levels.is_empty() {
+                self.response_waits.push(now - response.admitted_at);
+            }
+        }
     }
 
     /// Disconnects the clients of all waiting requests.
@@ -569,8 +604,10 @@ impl Harness {
             return self.fabric.wake_if_urgent(node);
         }
         if is_admitted {
-            let mut quotas = request.limits.quotas(&request.keys, self.fabric.now);
-            self.advertised = quotas.next().map(|quota| quota.remaining);
+            let (limits, keys, admitted_at) = (request.limits, request.keys, self.fabric.now);
+            let levels = limits.level_waits(&keys, admitted_at);
+            self.responses.push(PendingResponse { limits, keys, admitted_at, levels });
+            self.send_responses();
             let ends_at = self.fabric.now + self.request_duration;
             for reservation in request.limits.take_reservations(&request.keys) {
                 self.unsettled.push(Unsettled { node, client, cost, ends_at, reservation });

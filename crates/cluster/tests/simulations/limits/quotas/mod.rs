@@ -7,6 +7,7 @@ mod costs;
 mod delays;
 mod full_load;
 mod harness;
+mod headers;
 mod leases;
 mod many_limits;
 mod mass_failure;

@@ -4,9 +4,10 @@
 //! 2. [`admit_request`] decides. If a limit depends on the user, the auth filter calls it once the
 //!    user is known. Otherwise, `on_request` does.
 //! 3. In both cases, `conclude` records the decision and builds the rejection.
-//! 4. `on_response` adds the headers.
+//! 4. The final response waits for [`quota_wait()`], and `on_response` adds the headers.
 
 mod preflight;
+mod quota_wait;
 mod refund;
 
 use std::cell::Cell;
@@ -23,6 +24,7 @@ use tidegate_limits::request_limits::{
 };
 use tidegate_limits::{Action, LimitKey, LimitSubject};
 
+pub(in crate::http) use self::quota_wait::quota_wait;
 pub(in crate::http) use self::refund::refund_quota;
 use super::context::{HeadersContext, RequestContext};
 use super::response::{Response, ResponseSource};
@@ -134,6 +136,7 @@ impl RateLimitFilter {
             Admission::ClientGone => return Err(ProxyError::CLIENT_GONE.into()),
         };
         cx.record.limit_admission = Some(shadow_rejections);
+        cx.request.advertises_quota = self.limits.any_advertised();
         if self.limits.is_metered()
             && let Some(keys) = &cx.request.limit_keys
         {
@@ -248,10 +251,10 @@ impl RateLimitFilter {
             ResponseSource::Backend(_) => {
                 write_rate_limit_headers(&mut response.added_headers, &Vec::from_iter(quotas))
             }
-            ResponseSource::Local(Reply::Redirect { .. } | Reply::Relayed(_)) => {}
-            ResponseSource::Local(Reply::Error(error))
-                if error.reason == RequestReason::AuthDenied => {}
-            ResponseSource::Local(_) => response.limits = quotas.collect(),
+            ResponseSource::Local(reply) if shows_quota(reply) => {
+                response.limits = quotas.collect()
+            }
+            ResponseSource::Local(_) => {}
         }
     }
 
@@ -307,6 +310,15 @@ impl RateLimitFilter {
             };
             self.limits.record_rejection(index, keys, client, header, time::now());
         });
+    }
+}
+
+/// Whether a local `reply` can have `RateLimit` headers.
+pub(in crate::http) fn shows_quota(reply: &Reply) -> bool {
+    match reply {
+        Reply::Redirect { .. } | Reply::Relayed(_) => false,
+        Reply::Error(error) => error.reason != RequestReason::AuthDenied,
+        Reply::Fixed(_) | Reply::AcmeChallenge(_) => true,
     }
 }
 
