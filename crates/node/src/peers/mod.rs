@@ -4,3 +4,4 @@ pub(crate) mod exchange;
 pub(crate) mod fanout;
 pub(crate) mod peer_calls;
 pub(crate) mod peer_channels;
+pub(crate) mod seeds;

@@ -5,14 +5,13 @@ use std::sync::Weak;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use tidegate_base::common::{Endpoint, time};
-use tidegate_cluster::{Cluster, MemberState, resolve_seeds};
-use tidegate_net::Resolver;
+use tidegate_cluster::{Cluster, MemberState};
 
 use super::Attendance;
 use super::roll::{Entry, Roll, individual_addresses};
 use super::size::MIN_ROLL_CALLS;
+use crate::peers::seeds::Seeds;
 use crate::state::ByAddress;
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -35,9 +34,8 @@ pub(super) async fn run(attendance: Weak<Attendance>) {
             let resolver = attendance.deps.resolver.clone();
             drop(attendance);
             peers = configured;
-            let lookups: Vec<_> =
-                peers.iter().map(|peer| resolve(&resolver, peer, &entries)).collect();
-            entries = join_all(lookups).await;
+            let seeds = Seeds::resolve(&resolver, &peers, RESOLVE_TIMEOUT).await;
+            entries = update_entries(&seeds, &entries);
             next_lookup = time::now() + RESOLVE_INTERVAL;
             compared_inputs = None;
             continue;
@@ -60,16 +58,17 @@ pub(super) async fn run(attendance: Weak<Attendance>) {
     }
 }
 
-/// Resolves one entry of `cluster.peers`. If the lookup fails, the entry keeps its `previous`
-/// addresses.
-async fn resolve(resolver: &Resolver, peer: &Endpoint, previous: &[Entry]) -> Entry {
-    let seeds = resolve_seeds(resolver, std::slice::from_ref(peer), RESOLVE_TIMEOUT).await;
-    let (text, is_resolved) = (peer.to_string(), !seeds.addresses.is_empty());
-    let mut addresses = seeds.addresses;
-    if !is_resolved && let Some(entry) = previous.iter().find(|entry| entry.text == text) {
-        addresses.clone_from(&entry.addresses);
+/// An entry whose lookup has failed keeps its `previous` addresses.
+fn update_entries(seeds: &Seeds, previous: &[Entry]) -> Vec<Entry> {
+    let mut entries = Vec::new();
+    for (peer, mut addresses) in seeds.entries() {
+        let (text, is_resolved) = (peer.to_string(), !addresses.is_empty());
+        if !is_resolved && let Some(entry) = previous.iter().find(|entry| entry.text == text) {
+            addresses.clone_from(&entry.addresses);
+        }
+        entries.push(Entry { text, addresses, is_resolved });
     }
-    Entry { text, addresses, is_resolved }
+    entries
 }
 
 /// Updates `roll` from the member list, and publishes which nodes are absent. `entries` is

@@ -29,7 +29,7 @@ impl Doubt {
 /// A node's account of where its state comes from. The field names are a wire format.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Evidence {
+pub(crate) struct Evidence {
     pub(super) node: Option<NodeId>,
     /// The advertised gossip address.
     pub(super) address: Option<SocketAddr>,

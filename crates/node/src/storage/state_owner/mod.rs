@@ -5,6 +5,7 @@ mod archive;
 mod evidence;
 mod monitor;
 mod origin;
+mod ownership;
 mod query;
 mod record;
 mod relation;
@@ -22,7 +23,7 @@ use tidegate_base::common::time;
 use tidegate_cluster::replication::Revision;
 use tidegate_cluster::replication::channel::Channel;
 use tidegate_cluster::state::StateDir;
-use tidegate_cluster::{ClusterPlan, Quarantine, resolve_seeds};
+use tidegate_cluster::{ClusterPlan, Quarantine};
 use tidegate_config::Plan;
 use tidegate_net::Resolver;
 
@@ -30,9 +31,11 @@ use self::evidence::{Doubt, Evidence};
 pub(crate) use self::monitor::OwnerService;
 pub(crate) use self::origin::Origin;
 pub use self::origin::reencode_restore_marker;
+use self::ownership::Ownership;
 pub(crate) use self::record::OwnerRecord;
 use self::standing::Standing;
 use crate::change::shared_config::stored_revisions;
+use crate::peers::seeds::{STARTUP_LOOKUP_TIMEOUT, Seeds};
 use crate::storage::registry::INVITED;
 
 /// The file that `tidegate join` leaves in `state_dir`. It shows that new keys belong to another
@@ -42,8 +45,6 @@ pub const INVITED_MARKER: &str = INVITED.name;
 
 const LOG_TARGET: &str = "tidegate::node::state_owner";
 
-/// Time limit for resolving the seeds.
-const RESOLVE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of seeds that a starting node queries.
 const MAX_QUERIED_SEEDS: usize = 16;
 /// How long a conflict is reported. A node that is kept out retries at least once a minute.
@@ -53,17 +54,13 @@ const UPGRADE_ERROR: &str = "this node's state belongs to a cluster with another
 
 /// A node's knowledge of the cluster that its state belongs to.
 pub(crate) struct StateOwner {
-    record: Mutex<OwnerRecord>,
+    /// The lock also serializes admissions, so that a node without state cannot admit two clusters.
+    ownership: Mutex<Ownership>,
     pub(crate) quarantine: Arc<Quarantine>,
     /// `None` without cluster keys.
     pub(crate) channel: Option<Arc<Channel>>,
-    /// The peer whose state this node has agreed to take. It binds the node before the state arrives.
-    source: Mutex<Option<Evidence>>,
-    /// Serializes admissions, so that a node without state cannot admit two clusters.
-    admission: Mutex<()>,
     /// When and why a node was last kept out.
     conflict: Mutex<Option<(Instant, String)>>,
-    standing: Mutex<Standing>,
 }
 
 /// The running process in a binary upgrade.
@@ -203,24 +200,20 @@ impl StateOwner {
             Quarantine::new(record.trusted_nodes(), addresses)
         };
         Ok(Some(StateOwner {
-            record: Mutex::new(record),
+            ownership: Mutex::new(Ownership::new(record, source, standing)),
             quarantine: Arc::new(quarantine),
             channel: channel.map(Arc::new),
-            source: Mutex::new(source),
-            admission: Mutex::default(),
             conflict: Mutex::default(),
-            standing: Mutex::new(standing),
         }))
     }
 
     pub(crate) fn record(&self) -> OwnerRecord {
-        let replaced_by = self.standing.lock().replaced_by();
-        OwnerRecord { replaced_by, ..self.record.lock().clone() }
+        self.ownership.lock().record()
     }
 
     /// Whether the key file was replaced rather than rotated, and no peer has followed yet.
     pub(crate) fn has_new_key_file(&self) -> bool {
-        self.record.lock().has_new_key_file
+        self.ownership.lock().has_new_key_file()
     }
 
     /// Why this node does not gossip with a node that has the same keys and label.
@@ -234,14 +227,14 @@ impl StateOwner {
         if revision.parent.is_some() {
             return false;
         }
-        let source = self.source.lock();
-        let Some(source) = source.as_ref() else { return false };
+        let ownership = self.ownership.lock();
+        let Some(source) = &ownership.source else { return false };
         !source.revisions.is_empty() && !source.revisions.contains(&revision.id)
     }
 
     /// Why this node must neither be ready nor hold a floating IP, if a restore has replaced it.
     pub(crate) fn replaced_reason(&self, plan: &Plan) -> Option<String> {
-        let address = self.standing.lock().replaced_by()?;
+        let address = self.ownership.lock().replaced_by()?;
         if plan.cluster.as_ref()?.ready_when_locked_out {
             return None;
         }
@@ -253,7 +246,7 @@ impl StateOwner {
     }
 
     pub(crate) fn not_ready_reason(&self) -> Option<String> {
-        let is_foreign = self.record.lock().is_foreign;
+        let is_foreign = self.ownership.lock().is_foreign();
         is_foreign.then(|| "its state belongs to another cluster: restart the node".to_owned())
     }
 }
@@ -306,9 +299,9 @@ async fn query_seeds(
     resolver: &Resolver,
     known: &BTreeSet<SocketAddr>,
 ) -> Vec<Evidence> {
-    let seeds = resolve_seeds(resolver, &cluster.peers, RESOLVE_TIMEOUT).await;
+    let seeds = Seeds::resolve(resolver, &cluster.peers, STARTUP_LOOKUP_TIMEOUT).await;
     let mut queries = Vec::new();
-    for seed in seeds.addresses {
+    for seed in seeds.addresses() {
         if !known.contains(&seed) && queries.len() < MAX_QUERIED_SEEDS {
             queries.push(query::request(cluster, channel, seed, None));
         }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 pub(super) const STARTUP_PERIOD: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Standing {
+pub(crate) enum Standing {
     /// The node does not gossip yet.
     Created,
     /// Until this time, the node may turn out to be replaced.

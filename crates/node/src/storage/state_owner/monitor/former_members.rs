@@ -59,7 +59,7 @@ async fn contact(service: Arc<OwnerService>, address: SocketAddr) -> SocketAddr 
 
 impl Monitor<'_> {
     fn addresses_to_contact(self) -> Vec<SocketAddr> {
-        let origin = self.owner.record.lock().origin.clone();
+        let origin = self.owner.ownership.lock().record.origin.clone();
         match origin {
             Some(origin) if !self.service.node.config.plan().drill => {
                 due_addresses(&origin, &self.cluster.members(), time::unix_ms())
@@ -84,7 +84,7 @@ impl Monitor<'_> {
             return;
         };
         if is_former(&peer) {
-            self.reject(peer.address.unwrap_or(address), Stranger::FormerMember);
+            self.report(peer.address.unwrap_or(address), Stranger::FormerMember.problem());
         }
     }
 }

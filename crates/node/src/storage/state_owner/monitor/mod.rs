@@ -3,7 +3,6 @@
 mod former_members;
 mod restores;
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -12,16 +11,18 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tidegate_base::common::{NodeId, time};
-use tidegate_cluster::{Cluster, ClusterPlan, Quarantine, resolve_seeds};
+use tidegate_cluster::{Cluster, ClusterPlan, Quarantine};
 use tidegate_net::Resolver;
 use tokio::time::sleep;
 
 use self::former_members::contact_former_members;
 use self::restores::{Introductions, consult_members};
-use super::evidence::{Doubt, Evidence, Outcome};
-use super::relation::{Relation, Stranger, relate};
-use super::{RESOLVE_TIMEOUT, StateOwner, query};
+use super::evidence::{Doubt, Evidence};
+use super::ownership::LocalNode;
+use super::relation::Stranger;
+use super::{StateOwner, query};
 use crate::change::shared_config::SharedConfig;
+use crate::peers::seeds::{STARTUP_LOOKUP_TIMEOUT, Seeds};
 use crate::services::{Hook, Service, Startup, done};
 use crate::state::{NodeHandles, Tasks};
 use crate::storage::changes::ChangeCursor;
@@ -44,8 +45,6 @@ pub(crate) struct OwnerService {
     state_owner: Option<Arc<StateOwner>>,
     shared_config: Option<Arc<SharedConfig>>,
     introductions: Mutex<Option<Introductions>>,
-    /// Since when the state of each queried peer has existed, in Unix milliseconds.
-    peer_since_ms: Mutex<BTreeMap<NodeId, u64>>,
 }
 
 #[derive(Clone, Copy)]
@@ -63,14 +62,7 @@ impl OwnerService {
         state_owner: Option<Arc<StateOwner>>,
         shared_config: Option<Arc<SharedConfig>>,
     ) -> Self {
-        OwnerService {
-            node,
-            resolver,
-            state_owner,
-            shared_config,
-            introductions: Mutex::default(),
-            peer_since_ms: Mutex::default(),
-        }
+        OwnerService { node, resolver, state_owner, shared_config, introductions: Mutex::default() }
     }
 
     /// Starts responding to queries and checking unknown nodes, which a join may depend on.
@@ -90,7 +82,7 @@ impl OwnerService {
             };
             let serving = async move { channel.serve(handler).await };
             tasks.spawn("state owner queries", serving);
-            owner.standing.lock().start(time::now());
+            owner.ownership.lock().standing.start(time::now());
             tasks.spawn("serving members", consult_members(Arc::downgrade(self)));
             tasks.spawn("former members", contact_former_members(Arc::downgrade(self)));
         }
@@ -174,69 +166,57 @@ impl<'a> Monitor<'a> {
         })
     }
 
-    fn doubt(self) -> Option<Doubt> {
-        self.owner.record.lock().doubt
-    }
-
     fn has_absent_seed(self) -> bool {
         self.cluster.absent_peers().iter().any(|peer| !peer.failed)
     }
 
-    /// This node's current evidence, including the state that it has agreed to take from a peer but
-    /// may not have received yet.
-    fn evidence(self) -> Evidence {
-        let mut record = self.owner.record();
-        record.add_members(&self.cluster.members());
-        let revisions = self.service.shared_config.as_deref().map(|shared| shared.revision_ids());
-        let address = self.plan.bind.to_string();
-        let has_seeds = record.seeds.iter().any(|seed| *seed != address);
+    fn local_node(self) -> LocalNode {
         let plan = self.service.node.config.plan();
-        let has_rules = !plan.rules.is_empty();
-        let standing = *self.owner.standing.lock();
-        let stays_ready = standing.is_established(time::now())
-            || plan.cluster.as_ref().is_some_and(|cluster| cluster.ready_when_locked_out);
-        let mut evidence = Evidence {
-            address: Some(self.cluster.address().0),
-            awaits_seed: has_seeds && (record.nodes.len() <= 1 || self.has_absent_seed()),
+        let revisions = self.service.shared_config.as_deref().map(|shared| shared.revision_ids());
+        LocalNode {
+            now: time::now(),
+            unix_ms: time::unix_ms(),
+            bind: self.plan.bind,
+            advertised: self.cluster.address().0,
+            members: self.cluster.members(),
+            has_absent_seed: self.has_absent_seed(),
             revisions: revisions.unwrap_or_default(),
-            has_rules,
+            has_rules: !plan.rules.is_empty(),
+            has_shared_config: self.plan.shared_config,
             is_drill: plan.drill,
-            is_serving: has_rules && stays_ready,
-            peer_age_ms: self.peer_age_ms(&record),
-            ..record.evidence(time::unix_ms())
-        };
-        if let Some(source) = self.owner.source.lock().as_ref() {
-            evidence.anticipate(source);
+            ready_when_locked_out: plan.cluster.iter().any(|plan| plan.ready_when_locked_out),
         }
-        evidence
+    }
+
+    fn evidence(self) -> Evidence {
+        let local = self.local_node();
+        self.owner.ownership.lock().evidence(&local)
+    }
+
+    async fn seeds(self) -> Seeds {
+        Seeds::resolve(&self.service.resolver, &self.plan.peers, STARTUP_LOOKUP_TIMEOUT).await
     }
 
     /// Records the members, and marks the state as verified once all seeds have joined.
     async fn update_record(self) {
-        self.record_members();
-        if self.doubt().is_none() || !self.cluster.has_active_peer() {
+        let members = self.cluster.members();
+        self.owner.ownership.lock().record_members(&members);
+        // Another member may have checked these nodes.
+        for member in members.iter().filter(|member| member.state.is_active()) {
+            self.admit(member.node_id, member.address.0);
+        }
+        if self.owner.ownership.lock().is_verified() || !self.cluster.has_active_peer() {
             return;
         }
-        self.owner.record.lock().is_foreign = false;
         let is_early = time::now() < self.service.node.phase.started + MIN_UPTIME;
         if self.has_absent_seed() || is_early || self.owner.conflict().is_some() {
             return;
         }
-        let resolver = &self.service.resolver;
-        if resolve_seeds(resolver, &self.plan.peers, RESOLVE_TIMEOUT).await.errors.is_empty() {
-            self.owner.record.lock().doubt = None;
+        if self.seeds().await.is_complete() {
+            self.owner.ownership.lock().mark_verified();
             if !self.plan.shared_config && !self.evidence().is_restored() {
                 self.owner.quarantine.lift();
             }
-        }
-    }
-
-    fn record_members(self) {
-        let members = self.cluster.members();
-        self.owner.record.lock().add_members(&members);
-        // Another member may have checked these nodes.
-        for member in members.iter().filter(|member| member.state.is_active()) {
-            self.admit(member.node_id, member.address.0);
         }
     }
 
@@ -297,56 +277,18 @@ impl<'a> Monitor<'a> {
                            it, or correct `cluster.peers`";
             return self.report(address, problem);
         }
-        let _admission = self.owner.admission.lock();
-        let own = self.evidence();
-        let outcome = match relate(&own, peer, time::unix_ms()) {
-            Relation::Open => own.negotiate(peer),
-            Relation::Same => Outcome::Join,
-            Relation::Separate(stranger) => return self.reject(address, stranger),
-        };
-        let problem = match outcome {
-            Outcome::Join => {
-                self.follow(&own, peer);
-                self.adopt_origin(&own, peer);
+        let local = self.local_node();
+        let mut ownership = self.owner.ownership.lock();
+        let own = ownership.evidence(&local);
+        match ownership.evaluate(&local, &own, address, peer) {
+            Ok(needs_quarantine) => {
+                if needs_quarantine {
+                    self.owner.quarantine.impose(ownership.record.trusted_nodes());
+                }
                 self.expect_companions(&own, peer);
-                return self.admit(id, address);
+                self.admit(id, address);
             }
-            // Only a node without active peers concludes that it has moved. Its next start then
-            // sets its state aside.
-            Outcome::Leave if !self.cluster.has_active_peer() => {
-                self.owner.record.lock().is_foreign = true;
-                "belongs to another cluster than this node's state; restart this node to set its \
-                 state aside and join"
-            }
-            Outcome::Leave | Outcome::StayApart => {
-                "has the state of another cluster; stop the node whose state is obsolete, empty \
-                 its `state_dir`, and list the other node in its `cluster.peers`"
-            }
-        };
-        self.report(address, problem);
-    }
-
-    /// Takes on the ages and the previous key file of the state that this node is going to receive
-    /// from the admitted `peer`, so that both evaluate other nodes alike. If the peer's state is
-    /// unverified after a change of keys, this node's state may become unverified too.
-    fn follow(self, own: &Evidence, peer: &Evidence) {
-        let is_new = own.revisions.is_empty();
-        let takes_doubt = peer.passes_doubt_to(own);
-        if is_new && self.plan.shared_config {
-            *self.owner.source.lock() = Some(peer.clone());
-        }
-        let mut record = self.owner.record.lock();
-        if takes_doubt || is_new && !peer.revisions.is_empty() {
-            record.inherit(peer, time::unix_ms());
-        } else if record.previous_keys.is_none() && (is_new || !own.knows_previous_keys()) {
-            record.previous_keys.clone_from(&peer.previous_keys);
-        }
-        if takes_doubt {
-            let unknown = &peer.nodes - &record.nodes;
-            record.nodes.extend(&unknown);
-            record.unchecked.extend(unknown);
-            record.doubt = peer.doubt;
-            self.owner.quarantine.impose(record.trusted_nodes());
+            Err(problem) => self.report(address, problem),
         }
     }
 

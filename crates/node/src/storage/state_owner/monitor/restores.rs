@@ -10,14 +10,14 @@ use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use rand::seq::IteratorRandom as _;
 use tidegate_base::common::{NodeId, time};
-use tidegate_cluster::{MemberView, resolve_seeds};
+use tidegate_cluster::MemberView;
 use tokio::time::{sleep, timeout};
 
 use super::{Monitor, OwnerService};
 use crate::storage::state_owner::evidence::Evidence;
 use crate::storage::state_owner::relation::{Relation, Stranger, needs_peer_ages, relate};
-use crate::storage::state_owner::standing::{STARTUP_PERIOD, Standing};
-use crate::storage::state_owner::{MAX_QUERIED_SEEDS, OwnerRecord, RESOLVE_TIMEOUT, query};
+use crate::storage::state_owner::standing::STARTUP_PERIOD;
+use crate::storage::state_owner::{MAX_QUERIED_SEEDS, query};
 
 /// Interval at which a starting node looks for a member to consult.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -45,7 +45,7 @@ pub(super) async fn consult_members(service: Weak<OwnerService>) {
         let Some(service) = service.upgrade() else { return };
         let Some(monitor) = Monitor::of(&service) else { return };
         let is_over = time::now() >= deadline;
-        let is_replaced = monitor.owner.standing.lock().replaced_by().is_some();
+        let is_replaced = monitor.owner.ownership.lock().replaced_by().is_some();
         if is_over && !is_replaced {
             return;
         }
@@ -62,24 +62,6 @@ pub(super) async fn consult_members(service: Weak<OwnerService>) {
 }
 
 impl Monitor<'_> {
-    /// Reports the `stranger` at `address`, which may have replaced this node's cluster.
-    pub(super) fn reject(self, address: SocketAddr, stranger: Stranger) {
-        if stranger == Stranger::Replacement {
-            self.owner.standing.lock().record_rejection(time::now(), address);
-        }
-        self.report(address, stranger.problem());
-    }
-
-    /// Takes on the origin of a `peer` in the same cluster, if either node has one.
-    pub(super) fn adopt_origin(self, own: &Evidence, peer: &Evidence) {
-        let Some(origin) = peer.origin.as_ref().or(own.origin.as_ref()) else { return };
-        let mut record = self.owner.record.lock();
-        record.adopt(origin, time::unix_ms());
-        if own.origin.is_none() && !self.plan.shared_config {
-            self.owner.quarantine.impose(record.trusted_nodes());
-        }
-    }
-
     /// Prepares for the nodes that may follow the admitted `peer` without a check.
     pub(super) fn expect_companions(self, own: &Evidence, peer: &Evidence) {
         if own.origin.is_none() || peer.origin.is_some() {
@@ -123,8 +105,7 @@ impl Monitor<'_> {
         // No node serves in a cluster that has just been created, but its state is too young.
         let may_be_replaced =
             !peer.is_serving && Duration::from_millis(peer.total_age_ms()) > STARTUP_PERIOD;
-        let resolved = resolve_seeds(&self.service.resolver, &self.plan.peers, RESOLVE_TIMEOUT);
-        let mut seeds = resolved.await.addresses;
+        let mut seeds = self.seeds().await.addresses();
         let is_seed = seeds.contains(&address);
         if is_seed && !may_be_replaced {
             return false;
@@ -161,20 +142,12 @@ impl Monitor<'_> {
             return;
         }
         let mut members = self.active_peers();
-        members.retain(|member| !self.service.peer_since_ms.lock().contains_key(&member.node_id));
+        members.retain(|member| {
+            !self.owner.ownership.lock().peer_since_ms.contains_key(&member.node_id)
+        });
         for batch in members.chunks(MAX_CONCURRENT_AGE_QUERIES) {
             join_all(batch.iter().map(|member| self.request_age(member))).await;
         }
-    }
-
-    /// The age of the oldest state among the peers in `record`, if all of their ages are known.
-    pub(super) fn peer_age_ms(self, record: &OwnerRecord) -> Option<u64> {
-        let since_ms = self.service.peer_since_ms.lock();
-        let mut earliest_ms = u64::MAX;
-        for node in record.nodes.iter().filter(|node| Some(**node) != record.node) {
-            earliest_ms = earliest_ms.min(*since_ms.get(node)?);
-        }
-        Some(time::unix_ms().saturating_sub(earliest_ms))
     }
 
     async fn request_age(self, member: &MemberView) {
@@ -183,7 +156,7 @@ impl Monitor<'_> {
         // A peer that knows further nodes may have received older state from them.
         if peer.node == Some(member.node_id) && peer.nodes.is_subset(&self.evidence().nodes) {
             let since_ms = time::unix_ms().saturating_sub(peer.total_age_ms());
-            self.service.peer_since_ms.lock().insert(member.node_id, since_ms);
+            self.owner.ownership.lock().peer_since_ms.insert(member.node_id, since_ms);
         }
     }
 
@@ -212,13 +185,10 @@ impl Monitor<'_> {
         if peer.node.is_some_and(|node| node != member.node_id) {
             return;
         }
-        if peer.is_serving {
-            *self.owner.standing.lock() = Standing::Established;
-        }
-        let _admission = self.owner.admission.lock();
-        let own = self.evidence();
-        if !matches!(relate(&own, &peer, time::unix_ms()), Relation::Separate(_)) {
-            self.adopt_origin(&own, &peer);
+        let local = self.local_node();
+        let mut ownership = self.owner.ownership.lock();
+        if ownership.consult(&local, &peer) {
+            self.owner.quarantine.impose(ownership.record.trusted_nodes());
         }
     }
 

@@ -1,0 +1,200 @@
+//! Decides which peers a running node admits, and updates its record accordingly. It does no I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Instant;
+
+use tidegate_base::common::NodeId;
+use tidegate_cluster::MemberView;
+use tidegate_cluster::replication::RevisionId;
+
+use super::evidence::{Evidence, Outcome};
+use super::record::OwnerRecord;
+use super::relation::{Relation, Stranger, relate};
+use super::standing::Standing;
+
+pub(crate) struct Ownership {
+    pub(super) record: OwnerRecord,
+    /// The peer whose state this node has agreed to take. It binds the node before the state arrives.
+    pub(super) source: Option<Evidence>,
+    pub(super) standing: Standing,
+    /// Since when the state of each queried peer has existed, in Unix milliseconds.
+    pub(super) peer_since_ms: BTreeMap<NodeId, u64>,
+}
+
+/// The settings of this node and the state of its other services.
+pub(crate) struct LocalNode {
+    pub(crate) now: Instant,
+    pub(crate) unix_ms: u64,
+    pub(crate) bind: SocketAddr,
+    pub(crate) advertised: SocketAddr,
+    /// Starts with this node.
+    pub(crate) members: Arc<Vec<MemberView>>,
+    pub(crate) has_absent_seed: bool,
+    pub(crate) revisions: BTreeSet<RevisionId>,
+    pub(crate) has_rules: bool,
+    pub(crate) has_shared_config: bool,
+    pub(crate) is_drill: bool,
+    pub(crate) ready_when_locked_out: bool,
+}
+
+impl Ownership {
+    pub(crate) fn new(record: OwnerRecord, source: Option<Evidence>, standing: Standing) -> Self {
+        Ownership { record, source, standing, peer_since_ms: BTreeMap::new() }
+    }
+
+    pub(crate) fn record(&self) -> OwnerRecord {
+        OwnerRecord { replaced_by: self.replaced_by(), ..self.record.clone() }
+    }
+
+    pub(crate) fn replaced_by(&self) -> Option<SocketAddr> {
+        self.standing.replaced_by()
+    }
+
+    pub(crate) fn is_foreign(&self) -> bool {
+        self.record.is_foreign
+    }
+
+    pub(crate) fn has_new_key_file(&self) -> bool {
+        self.record.has_new_key_file
+    }
+
+    pub(crate) fn is_verified(&self) -> bool {
+        self.record.doubt.is_none()
+    }
+
+    pub(crate) fn mark_verified(&mut self) {
+        self.record.doubt = None;
+    }
+
+    pub(crate) fn record_members(&mut self, members: &[MemberView]) {
+        self.record.add_members(members);
+        if !self.is_verified() && has_active_peer(members) {
+            self.record.is_foreign = false;
+        }
+    }
+
+    /// This node's current evidence, including the state that it has agreed to take from a peer but
+    /// may not have received yet.
+    pub(crate) fn evidence(&self, local: &LocalNode) -> Evidence {
+        let mut record = self.record.clone();
+        record.add_members(&local.members);
+        let address = local.bind.to_string();
+        let has_seeds = record.seeds.iter().any(|seed| *seed != address);
+        let stays_ready = self.standing.is_established(local.now) || local.ready_when_locked_out;
+        let mut evidence = Evidence {
+            address: Some(local.advertised),
+            awaits_seed: has_seeds && (record.nodes.len() <= 1 || local.has_absent_seed),
+            revisions: local.revisions.clone(),
+            has_rules: local.has_rules,
+            is_drill: local.is_drill,
+            is_serving: local.has_rules && stays_ready,
+            peer_age_ms: self.peer_age_ms(&record, local.unix_ms),
+            ..record.evidence(local.unix_ms)
+        };
+        if let Some(source) = &self.source {
+            evidence.anticipate(source);
+        }
+        evidence
+    }
+
+    /// Admits the `peer` at `address`, and returns whether the node must check unknown nodes from
+    /// now on. `own` is the current [`Ownership::evidence`].
+    ///
+    /// # Errors
+    /// The peer is kept out. The text is worded to follow its address.
+    pub(crate) fn evaluate(
+        &mut self,
+        local: &LocalNode,
+        own: &Evidence,
+        address: SocketAddr,
+        peer: &Evidence,
+    ) -> Result<bool, &'static str> {
+        let outcome = match relate(own, peer, local.unix_ms) {
+            Relation::Open => own.negotiate(peer),
+            Relation::Same => Outcome::Join,
+            Relation::Separate(stranger) => {
+                if stranger == Stranger::Replacement {
+                    self.standing.record_rejection(local.now, address);
+                }
+                return Err(stranger.problem());
+            }
+        };
+        match outcome {
+            Outcome::Join => {
+                let takes_doubt = self.follow(local, own, peer);
+                Ok(self.adopt_origin(local, own, peer) || takes_doubt)
+            }
+            // Only a node without active peers concludes that it has moved. Its next start then
+            // sets its state aside.
+            Outcome::Leave if !has_active_peer(&local.members) => {
+                self.record.is_foreign = true;
+                Err(
+                    "belongs to another cluster than this node's state; restart this node to set its \
+                     state aside and join",
+                )
+            }
+            Outcome::Leave | Outcome::StayApart => Err(
+                "has the state of another cluster; stop the node whose state is obsolete, empty \
+                     its `state_dir`, and list the other node in its `cluster.peers`",
+            ),
+        }
+    }
+
+    /// Learns from a `member` whether this node's cluster is serving, and whether it has an origin.
+    /// Returns whether the node must check unknown nodes from now on.
+    pub(crate) fn consult(&mut self, local: &LocalNode, member: &Evidence) -> bool {
+        if member.is_serving {
+            self.standing = Standing::Established;
+        }
+        let own = self.evidence(local);
+        let is_separate = matches!(relate(&own, member, local.unix_ms), Relation::Separate(_));
+        !is_separate && self.adopt_origin(local, &own, member)
+    }
+
+    /// Takes on the ages and the previous key file of the state that this node is going to receive
+    /// from the admitted `peer`, so that both evaluate other nodes alike. Returns whether this node's
+    /// state has become unverified, because the peer's is unverified after a change of keys.
+    fn follow(&mut self, local: &LocalNode, own: &Evidence, peer: &Evidence) -> bool {
+        let is_new = own.revisions.is_empty();
+        let takes_doubt = peer.passes_doubt_to(own);
+        if is_new && local.has_shared_config {
+            self.source = Some(peer.clone());
+        }
+        let record = &mut self.record;
+        if takes_doubt || is_new && !peer.revisions.is_empty() {
+            record.inherit(peer, local.unix_ms);
+        } else if record.previous_keys.is_none() && (is_new || !own.knows_previous_keys()) {
+            record.previous_keys.clone_from(&peer.previous_keys);
+        }
+        if takes_doubt {
+            let unknown = &peer.nodes - &record.nodes;
+            record.nodes.extend(&unknown);
+            record.unchecked.extend(unknown);
+            record.doubt = peer.doubt;
+        }
+        takes_doubt
+    }
+
+    /// Takes on the origin of a `peer` in the same cluster, if either node has one. Returns whether
+    /// a new origin requires a quarantine that the node may lack.
+    fn adopt_origin(&mut self, local: &LocalNode, own: &Evidence, peer: &Evidence) -> bool {
+        let Some(origin) = peer.origin.as_ref().or(own.origin.as_ref()) else { return false };
+        self.record.adopt(origin, local.unix_ms);
+        own.origin.is_none() && !local.has_shared_config
+    }
+
+    /// The age of the oldest state among the peers in `record`, if all of their ages are known.
+    fn peer_age_ms(&self, record: &OwnerRecord, unix_ms: u64) -> Option<u64> {
+        let mut earliest_ms = u64::MAX;
+        for node in record.nodes.iter().filter(|node| Some(**node) != record.node) {
+            earliest_ms = earliest_ms.min(*self.peer_since_ms.get(node)?);
+        }
+        Some(unix_ms.saturating_sub(earliest_ms))
+    }
+}
+
+fn has_active_peer(members: &[MemberView]) -> bool {
+    members.iter().any(|member| !member.is_local && member.state.is_active())
+}
