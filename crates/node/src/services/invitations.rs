@@ -19,7 +19,7 @@ use tidegate_config::node_template::{NodeTemplate, export_settings};
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
-use super::readiness::StateWait;
+use super::readiness::JoinGate;
 use super::{Hook, InheritedState, Service, Startup, Upgrade, done};
 use crate::state::{NodeHandles, Tasks};
 
@@ -32,7 +32,7 @@ const START_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// cannot make a used token valid again.
 pub(crate) struct InvitationService {
     pub(crate) node: Arc<NodeHandles>,
-    pub(crate) state_wait: Arc<StateWait>,
+    pub(crate) join_gate: Arc<JoinGate>,
     pub(crate) invitations: Mutex<Invitations>,
     /// The names of the nodes that have received the keys, and the deadlines for their start.
     pub(crate) admissions: Mutex<Vec<(String, Instant)>>,
@@ -44,7 +44,7 @@ impl InvitationService {
     pub(crate) fn invite(&self) -> Result<Invitation, CommandError> {
         let (cluster, _, keyring) = self.shared_cluster().map_err(Conflict)?;
         // The new host's seeds are only the running members, so it would find no state and be ready.
-        if let Some(reason) = self.state_wait.blocked_reason() {
+        if let Some(reason) = self.join_gate.blocked_reason() {
             return Err(Conflict(format!(
                 "this node is waiting for the cluster's state, so run the command on a ready node \
                  or end the wait ({reason})"

@@ -52,7 +52,7 @@ impl Replicator {
         if !self.node.phase.is_serving() {
             return Err(conflict("this node is still starting; retry when it is ready"));
         }
-        self.readiness.state_wait.delay_first_change(Need::Rules).await;
+        self.readiness.gate.delay_first_change(Need::Rules).await;
         let local = self.local_status().map_err(unavailable)?.node;
         let mut recorder = Recorder::new(time::now());
         let Poll { statuses, survey, .. } = Box::pin(self.survey()).await;
@@ -205,7 +205,7 @@ impl Replicator {
         if !self.shared.revision_ids().is_empty() {
             return Ok(None);
         }
-        match self.readiness.state_wait.check_first_change(Need::Rules) {
+        match self.readiness.gate.check_first_change(Need::Rules) {
             FirstChange::Accepted(warning) => Ok(Some(warning)),
             FirstChange::Rejected(reason) if !options.force => Err(CommandError::Conflict(
                 format!("{reason}; `--force` starts a separate history on this node"),

@@ -98,7 +98,7 @@ impl Replicator {
             Request::Commit(id) => {
                 self.commit_pending(id).await?;
                 if self.shared.replica.lock().head().is_some_and(|head| head.parent.is_none()) {
-                    self.readiness.state_wait.end_after_first_apply().await;
+                    self.readiness.gate.end_wait_after_first_apply().await;
                 }
                 let processes = self.old_processes.status();
                 let warnings = processes.iter().filter_map(DrainingProcess::outdated_warning);

@@ -18,7 +18,7 @@ use crate::services::invitations::InvitationService;
 use crate::services::maintenance::MaintenanceControl;
 use crate::services::purges::PurgeService;
 use crate::services::quic::QuicResets;
-use crate::services::readiness::SeedPoll;
+use crate::services::readiness::SurveyService;
 use crate::services::webhooks::Notifier;
 use crate::storage::state_owner::OwnerService;
 
@@ -30,7 +30,7 @@ pub(crate) struct Features {
     pub(crate) floating_ip_monitor: Arc<FloatingIpMonitor>,
     pub(crate) acme_service: Arc<AcmeService>,
     pub(crate) credentials: Arc<CredentialService>,
-    pub(crate) seed_poll: Arc<SeedPoll>,
+    pub(crate) survey: Arc<SurveyService>,
     pub(crate) credential_files: Arc<CredentialSync>,
     pub(crate) preflight: Arc<Preflight>,
     pub(crate) discovery_service: Arc<DiscoveryService>,
@@ -87,13 +87,12 @@ impl Features {
             core.node.clone(),
             attendance.clone(),
             stores.credentials.clone(),
-            serving.readiness.state_wait.clone(),
+            serving.readiness.gate.clone(),
         ));
-        let seed_poll = Arc::new(SeedPoll {
-            wait: serving.readiness.state_wait.clone(),
+        let survey = Arc::new(SurveyService {
+            gate: serving.readiness.gate.clone(),
             attendance: attendance.clone(),
             credentials: credentials.clone(),
-            resolver: core.rule_deps.resolver.clone(),
         });
         let credential_files =
             Arc::new(CredentialSync::new(core.node.clone(), stores.revocations.clone()));
@@ -119,7 +118,7 @@ impl Features {
         ));
         let invitations = Arc::new(InvitationService {
             node: core.node.clone(),
-            state_wait: serving.readiness.state_wait.clone(),
+            join_gate: serving.readiness.gate.clone(),
             invitations: Default::default(),
             admissions: Default::default(),
             admitted: Default::default(),
@@ -160,7 +159,7 @@ impl Features {
             floating_ip_monitor,
             acme_service,
             credentials,
-            seed_poll,
+            survey,
             credential_files,
             preflight,
             discovery_service,

@@ -12,7 +12,7 @@ use crate::overrides::pools::PoolOverrides;
 use crate::overrides::updates::OverrideUpdates;
 use crate::services::auto_bans::AutoBans;
 use crate::services::certificate_fallbacks::CertificateFallbacks;
-use crate::services::readiness::{KeyCheck, Readiness, StateWait};
+use crate::services::readiness::{JoinGate, Readiness, SeedClient};
 
 pub(crate) struct Serving {
     pub(crate) readiness: Arc<Readiness>,
@@ -28,30 +28,31 @@ pub(crate) struct Serving {
 
 impl Serving {
     pub(crate) fn connect(core: &Core, stores: &Stores) -> Self {
-        let key_check = Arc::new(KeyCheck::new(
+        let cluster = core.node.cluster.as_ref().zip(core.node.config.boot_plan.cluster.as_ref());
+        let seed_client = cluster.map(|(cluster, plan)| SeedClient {
+            cluster: Arc::downgrade(cluster),
+            plan: plan.clone(),
+            resolver: core.rule_deps.resolver.clone(),
+            key_channel: stores.keys.channel.clone(),
+            rules_channel: stores.shared_config.as_ref().map(|shared| shared.channel.clone()),
+            credentials_channel: stores.credentials.channel.clone(),
+        });
+        let gate = Arc::new(JoinGate::new(
             core.node.clone(),
-            stores.keys.channel.clone(),
-            stores.state_owner.as_deref(),
-            core.rule_deps.resolver.clone(),
-            core.node.phase.is_successor,
-        ));
-        let state_wait = Arc::new(StateWait::new(
-            core.node.clone(),
+            stores.state_owner.clone(),
             stores.shared_config.clone(),
             stores.credentials.clone(),
-            key_check.clone(),
+            seed_client,
         ));
         let readiness = Arc::new(Readiness {
             node: core.node.clone(),
-            state_owner: stores.state_owner.clone(),
             shared_config: stores.shared_config.clone(),
             maintenance: stores.maintenance.clone(),
             discovery: stores.discovery.clone(),
             credentials: stores.credentials.clone(),
             active_backend_error: Default::default(),
             has_replacement: Default::default(),
-            key_check,
-            state_wait,
+            gate,
         });
         let bans = Arc::new(BanEnforcer::new(core.overrides.clone(), core.workers.clone()));
         let pool_overrides =

@@ -51,7 +51,7 @@ impl CredentialService {
             let latest = self.store.file_revocations.current().with(marks);
             marks.retain(|mark| latest.is_revoked(mark.hash));
         }
-        self.state_wait.delay_first_change(Need::Credentials).await;
+        self.join_gate.delay_first_change(Need::Credentials).await;
         let peers = self.live_peers();
         let mut missing = self.absent_nodes(&peers);
 
@@ -97,7 +97,7 @@ impl CredentialService {
             if !is_revocation && !keeps_waiting {
                 self.store.mark_filled();
                 // Otherwise, a restart right after the response would resume the wait.
-                self.state_wait.end_if_due().await;
+                self.join_gate.end_wait_if_due().await;
             }
             // This is how an operator starts a store without the absent nodes.
             if accepts_single_copy && !keeps_waiting && !self.has_copy.swap(true, Relaxed) {
@@ -134,7 +134,7 @@ impl CredentialService {
         if command.is_revocation() || matches!(command, Command::CreateToken(..)) {
             return Ok(None);
         }
-        match self.state_wait.check_first_change(Need::Credentials) {
+        match self.join_gate.check_first_change(Need::Credentials) {
             FirstChange::Accepted(warning) => Ok(Some(warning)),
             FirstChange::Rejected(reason) if min_copies.is_none_or(|copies| copies > 1) => {
                 Err(CommandError::Unavailable(format!(

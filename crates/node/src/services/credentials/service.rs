@@ -16,7 +16,7 @@ use super::peers::{BEING_UPGRADED, Peer};
 use super::store::CredentialStore;
 use crate::peers::fanout;
 use crate::services::attendance::Attendance;
-use crate::services::readiness::StateWait;
+use crate::services::readiness::JoinGate;
 use crate::state::NodeHandles;
 
 /// Runs the commands of the credential store, and replicates their results.
@@ -31,7 +31,7 @@ pub(crate) struct CredentialService {
     pub(super) has_copy: AtomicBool,
     /// Wakes the task that follows the peers.
     pub(super) wake: Arc<Notify>,
-    pub(super) state_wait: Arc<StateWait>,
+    pub(super) join_gate: Arc<JoinGate>,
     attendance: Arc<Attendance>,
     peers: Mutex<HashMap<Actor, Arc<Peer>>>,
 }
@@ -41,7 +41,7 @@ impl CredentialService {
         node: Arc<NodeHandles>,
         attendance: Arc<Attendance>,
         store: Arc<CredentialStore>,
-        state_wait: Arc<StateWait>,
+        join_gate: Arc<JoinGate>,
     ) -> Self {
         let (is_needed, wake, peers) = Default::default();
         let service = CredentialService {
@@ -51,7 +51,7 @@ impl CredentialService {
             store,
             is_needed,
             wake,
-            state_wait,
+            join_gate,
             attendance,
             peers,
         };

@@ -1,4 +1,7 @@
 //! Decides whether a node that has just started is locked out of its cluster.
+//!
+//! Anyone can send a datagram that cannot be decrypted, so a node with rules relies only on the TLS
+//! handshakes that it starts with known peers.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -76,6 +79,12 @@ impl KeyEvidence {
 
     pub(super) fn rejecting_peers(&self) -> &[SocketAddr] {
         &self.rejecting_peers
+    }
+
+    /// Whether the node responds to the handshakes of others. A locked-out node must not lock out a
+    /// healthy peer that restarts.
+    pub(super) fn accepts_handshakes(&self, has_rules: bool, now: Instant) -> bool {
+        self.rejecting_peers.is_empty() && self.status(has_rules, now) != KeyStatus::CannotDecrypt
     }
 
     /// Whether further handshakes can change the status.

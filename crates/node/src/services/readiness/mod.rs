@@ -1,15 +1,16 @@
 //! Decides whether the node should receive new traffic.
 //!
-//! Two checks establish that a starting node belongs to its cluster: `key_check` tests its gossip
-//! keys, and `state_wait` requires the cluster's state. `seed_poll` collects the reports for the latter.
+//! `machine` decides whether a starting node belongs to its cluster and has that cluster's state.
+//! [`Readiness::check_ready`] adds the conditions that can change at any time.
 
-mod key_check;
+mod gate;
 mod key_evidence;
+mod machine;
 mod marker;
-mod seed_poll;
-mod seed_query;
+mod seed_client;
 mod seed_reports;
-mod state_wait;
+mod service;
+mod survey;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -19,30 +20,29 @@ use parking_lot::Mutex;
 use tidegate_admin::overview::summary::DRAINING_REASON;
 use tidegate_discovery::Watches;
 
-pub(crate) use self::key_check::KeyCheck;
+pub(crate) use self::gate::JoinGate;
+pub(crate) use self::machine::FirstChange;
+use self::machine::Obstacle;
 pub(crate) use self::marker::begin_wait;
-pub(crate) use self::seed_poll::SeedPoll;
+pub(crate) use self::seed_client::SeedClient;
 pub(crate) use self::seed_reports::Need;
-pub(crate) use self::state_wait::{FirstChange, StateWait};
+pub(crate) use self::service::SurveyService;
 use super::credentials::CredentialStore;
 use super::maintenance::Maintenance;
 use crate::change::shared_config::SharedConfig;
 use crate::overrides::choices::active_standby_pools;
 use crate::state::NodeHandles;
-use crate::storage::state_owner::StateOwner;
 
 const LOG_TARGET: &str = "tidegate::node::readiness";
 
 /// Combines the conditions behind `/readyz`.
 pub(crate) struct Readiness {
     pub(crate) node: Arc<NodeHandles>,
-    pub(crate) state_owner: Option<Arc<StateOwner>>,
     pub(crate) shared_config: Option<Arc<SharedConfig>>,
     pub(crate) maintenance: Arc<Maintenance>,
     pub(crate) discovery: Arc<Watches>,
     pub(crate) credentials: Arc<CredentialStore>,
-    pub(crate) key_check: Arc<KeyCheck>,
-    pub(crate) state_wait: Arc<StateWait>,
+    pub(crate) gate: Arc<JoinGate>,
     /// Set while this node cannot use an active backend, and a peer can replace it.
     pub(crate) active_backend_error: Mutex<Option<String>>,
     /// Whether a peer has recently reported that it serves everything that this node serves.
@@ -76,28 +76,18 @@ impl Readiness {
             );
         }
         reasons.extend(self.active_backend_error.lock().clone());
-        reasons.extend(self.key_check.not_ready_reason());
         reasons.extend(self.discovery.not_ready_reason());
-        reasons.extend(self.replaced_reason());
         reasons.extend(self.credentials.not_ready_reason(&self.node.config.plan()));
         let shared = self.shared_config.as_deref();
         reasons.extend(shared.and_then(|shared| shared.not_ready_reason(&self.node.config.plan())));
-        reasons.extend(self.state_wait.not_ready_reason());
-        reasons.extend(self.state_owner.as_deref().and_then(StateOwner::not_ready_reason));
+        reasons.extend(self.gate.obstacles().iter().map(Obstacle::to_string));
         if reasons.is_empty() { Ok(()) } else { Err(reasons) }
     }
 
     /// Whether the node may be cut off from its cluster. It would then miss the heartbeats of the
     /// holder of a floating IP, and elect itself.
     pub(crate) fn may_be_cut_off(&self) -> bool {
-        self.key_check.not_ready_reason().is_some()
-            || self.state_wait.not_ready_reason().is_some()
-            || self.replaced_reason().is_some()
-    }
-
-    /// Why a restored cluster keeps this node out of service.
-    fn replaced_reason(&self) -> Option<String> {
-        self.state_owner.as_ref()?.replaced_reason(&self.node.config.plan())
+        self.gate.obstacles().iter().any(|obstacle| *obstacle != Obstacle::Foreign)
     }
 
     /// Whether most backends are down only from this node.
@@ -128,14 +118,9 @@ mod tests {
         let credentials =
             CredentialStore::open(&config.plan(), &Arc::default(), Arc::default(), false).unwrap();
         let credentials = Arc::new(credentials);
-        let key_check =
-            Arc::new(KeyCheck::new(node.clone(), None, None, fixtures::resolver(), false));
-        let state_wait = StateWait::new(node.clone(), None, credentials.clone(), key_check.clone());
         Readiness {
             node: node.clone(),
-            key_check,
-            state_wait: Arc::new(state_wait),
-            state_owner: None,
+            gate: Arc::new(JoinGate::new(node.clone(), None, None, credentials.clone(), None)),
             shared_config: None,
             maintenance,
             discovery: watches,

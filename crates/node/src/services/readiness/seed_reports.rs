@@ -1,7 +1,9 @@
 //! Decides from the reports of the seeds whether the cluster has the state that this node needs.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
+
+use crate::peers::seeds::SeedList;
 
 /// The state that a node lacks. Rules come first, because they determine whether it needs a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,16 +22,9 @@ pub(super) enum Report {
     HasState,
 }
 
-/// The result of resolving `cluster.peers`.
-#[derive(Debug, Default)]
-pub(super) struct SeedList {
-    pub(super) addresses: BTreeSet<SocketAddr>,
-    /// The names whose lookup has failed. Names that do not exist are omitted.
-    pub(super) unresolved: Vec<String>,
-}
-
+/// The combined reports of all seeds.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum Finding {
     /// The seeds are not resolved yet.
     Pending,
     /// These seeds have state, so only receiving it ends the wait.
@@ -90,17 +85,17 @@ impl SeedReports {
         matching.map(|(seed, _)| *seed).collect()
     }
 
-    pub(super) fn verdict(&self, need: Need) -> Verdict {
+    pub(super) fn finding(&self, need: Need) -> Finding {
         if self.need != Some(need) {
-            return Verdict::Pending;
+            return Finding::Pending;
         }
         let holders = self.names_with(Report::HasState);
         if !holders.is_empty() {
-            return Verdict::HasState(holders);
+            return Finding::HasState(holders);
         }
         let mut silent = Vec::from_iter(self.unreported_seeds().iter().map(ToString::to_string));
         silent.extend(self.unresolved.iter().cloned());
-        if silent.is_empty() { Verdict::Empty } else { Verdict::Silent(silent) }
+        if silent.is_empty() { Finding::Empty } else { Finding::Silent(silent) }
     }
 }
 
@@ -127,9 +122,9 @@ mod tests {
         let mut reports = reports(&[1, 2, 3]);
         reports.record(address(1), Report::Empty);
         reports.record(address(2), Report::Empty);
-        assert_eq!(reports.verdict(Need::Rules), Verdict::Silent(vec![address(3).to_string()]));
+        assert_eq!(reports.finding(Need::Rules), Finding::Silent(vec![address(3).to_string()]));
         reports.set_seeds(Need::Rules, seeds(&[1, 2, 3]), |seed| seed == address(3));
-        assert_eq!(reports.verdict(Need::Rules), Verdict::Empty);
+        assert_eq!(reports.finding(Need::Rules), Finding::Empty);
     }
 
     #[test]
@@ -139,7 +134,7 @@ mod tests {
         reports.record(address(1), Report::Silent);
         reports.record(address(2), Report::Empty);
         reports.set_seeds(Need::Rules, seeds(&[2]), |_| false);
-        assert_eq!(reports.verdict(Need::Rules), Verdict::HasState(vec![address(1).to_string()]));
+        assert_eq!(reports.finding(Need::Rules), Finding::HasState(vec![address(1).to_string()]));
     }
 
     #[test]
@@ -148,7 +143,7 @@ mod tests {
         reports.record(address(1), Report::Rejected);
         assert_eq!(reports.names_with(Report::Rejected), names);
         assert_eq!(reports.unreported_seeds(), [address(1)]);
-        assert_eq!(reports.verdict(Need::Rules), Verdict::Silent(names));
+        assert_eq!(reports.finding(Need::Rules), Finding::Silent(names));
         reports.record(address(1), Report::Silent);
         assert!(reports.names_with(Report::Rejected).is_empty());
     }
@@ -161,14 +156,14 @@ mod tests {
             SeedList { unresolved: names.clone(), ..seeds(&[]) },
             |_| false,
         );
-        assert_eq!(reports.verdict(Need::Rules), Verdict::Silent(names));
+        assert_eq!(reports.finding(Need::Rules), Finding::Silent(names));
     }
 
     #[test]
     fn reports_on_rules_do_not_apply_to_credentials() {
         let mut reports = reports(&[1]);
         reports.record(address(1), Report::Empty);
-        assert_eq!(reports.verdict(Need::Credentials), Verdict::Pending);
+        assert_eq!(reports.finding(Need::Credentials), Finding::Pending);
         reports.set_seeds(Need::Credentials, seeds(&[1]), |_| false);
         assert_eq!(reports.seeds_with(Report::Silent), [address(1)]);
     }

@@ -55,7 +55,7 @@ const UPGRADE_ERROR: &str = "this node's state belongs to a cluster with another
 /// A node's knowledge of the cluster that its state belongs to.
 pub(crate) struct StateOwner {
     /// The lock also serializes admissions, so that a node without state cannot admit two clusters.
-    ownership: Mutex<Ownership>,
+    pub(crate) ownership: Mutex<Ownership>,
     pub(crate) quarantine: Arc<Quarantine>,
     /// `None` without cluster keys.
     pub(crate) channel: Option<Arc<Channel>>,
@@ -211,11 +211,6 @@ impl StateOwner {
         self.ownership.lock().record()
     }
 
-    /// Whether the key file was replaced rather than rotated, and no peer has followed yet.
-    pub(crate) fn has_new_key_file(&self) -> bool {
-        self.ownership.lock().has_new_key_file()
-    }
-
     /// Why this node does not gossip with a node that has the same keys and label.
     pub(crate) fn conflict(&self) -> Option<String> {
         let (at, message) = self.conflict.lock().clone()?;
@@ -230,24 +225,6 @@ impl StateOwner {
         let ownership = self.ownership.lock();
         let Some(source) = &ownership.source else { return false };
         !source.revisions.is_empty() && !source.revisions.contains(&revision.id)
-    }
-
-    /// Why this node must neither be ready nor hold a floating IP, if a restore has replaced it.
-    pub(crate) fn replaced_reason(&self, plan: &Plan) -> Option<String> {
-        let address = self.ownership.lock().replaced_by()?;
-        if plan.cluster.as_ref()?.ready_when_locked_out {
-            return None;
-        }
-        Some(format!(
-            "replaced: the node at {address} was restored from a backup, and rejects this node's \
-             state; add this host again with `tidegate invite` and `tidegate join --force`, set \
-             `cluster.ready_when_locked_out`, or stop that node and restart this one"
-        ))
-    }
-
-    pub(crate) fn not_ready_reason(&self) -> Option<String> {
-        let is_foreign = self.ownership.lock().is_foreign();
-        is_foreign.then(|| "its state belongs to another cluster: restart the node".to_owned())
     }
 }
 

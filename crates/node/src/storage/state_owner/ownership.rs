@@ -56,6 +56,7 @@ impl Ownership {
         self.record.is_foreign
     }
 
+    /// Whether the key file was replaced rather than rotated, and no peer has followed yet.
     pub(crate) fn has_new_key_file(&self) -> bool {
         self.record.has_new_key_file
     }

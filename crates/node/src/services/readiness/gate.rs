@@ -1,0 +1,163 @@
+//! Connects the [`JoinMachine`] to the running node.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tidegate_base::common::time;
+use tidegate_cluster::Cluster;
+use tidegate_cluster::transport::keyring::Keyring;
+use tokio::time::sleep;
+
+use super::key_evidence::KeyEvidence;
+use super::machine::{Facts, FirstChange, JoinMachine, Obstacle};
+use super::marker;
+use super::seed_client::SeedClient;
+use super::seed_reports::{Finding, Need};
+use crate::change::shared_config::SharedConfig;
+use crate::services::credentials::{CredentialStore, uses_store};
+use crate::state::NodeHandles;
+use crate::storage::state_owner::StateOwner;
+
+/// Covers the first round of handshakes, even if a peer is silent.
+const FIRST_RESULT_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+pub(crate) struct JoinGate {
+    pub(super) node: Arc<NodeHandles>,
+    pub(super) shared_config: Option<Arc<SharedConfig>>,
+    /// `None` on a standalone node.
+    pub(super) client: Option<Arc<SeedClient>>,
+    pub(super) machine: Mutex<JoinMachine>,
+    state_owner: Option<Arc<StateOwner>>,
+    credentials: Arc<CredentialStore>,
+    initial_keys: Option<Arc<Keyring>>,
+}
+
+impl JoinGate {
+    pub(crate) fn new(
+        node: Arc<NodeHandles>,
+        state_owner: Option<Arc<StateOwner>>,
+        shared_config: Option<Arc<SharedConfig>>,
+        credentials: Arc<CredentialStore>,
+        client: Option<SeedClient>,
+    ) -> Self {
+        let has_keys = client.as_ref().is_some_and(|client| client.key_channel.is_some());
+        let has_seeds = node.config.boot_plan.cluster.iter().any(|plan| !plan.peers.is_empty());
+        let has_saved_peers =
+            node.cluster.iter().any(|cluster| !cluster.initial_state().known_peers(&[]).is_empty());
+        // The first node to restart with a newly generated key file is ahead of its peers.
+        let has_new_keys =
+            state_owner.iter().any(|owner| owner.ownership.lock().has_new_key_file());
+        // The new process of an upgrade inherits the result.
+        let needs_test =
+            has_keys && !node.phase.is_successor && !has_new_keys && (has_seeds || has_saved_peers);
+        JoinGate {
+            machine: Mutex::new(JoinMachine::new(KeyEvidence::new(needs_test), node.phase.started)),
+            initial_keys: node.cluster.as_ref().and_then(|cluster| cluster.keyring()),
+            client: client.map(Arc::new),
+            node,
+            shared_config,
+            state_owner,
+            credentials,
+        }
+    }
+
+    /// Why the node is not ready, if a seed has or may have state that it lacks.
+    pub(crate) fn blocked_reason(&self) -> Option<String> {
+        let facts = self.facts();
+        let obstacle = self.machine.lock().wait_obstacle(&facts)?;
+        let is_open = matches!(obstacle, Obstacle::Wait(_, Finding::Pending | Finding::Empty));
+        (!is_open).then(|| obstacle.to_string())
+    }
+
+    /// Delays a change that would create the state for `need` until the gossip keys have been tested.
+    /// A script can make that change as soon as the node has started.
+    pub(crate) async fn delay_first_change(&self, need: Need) {
+        let deadline = time::now() + FIRST_RESULT_TIMEOUT;
+        while self.need() == Some(need)
+            && self.obstacles().contains(&Obstacle::TestingKeys)
+            && time::now() < deadline
+        {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Evaluates a change that creates the state for `need`. The caller must first try to fetch
+    /// that state from the members.
+    pub(crate) fn check_first_change(&self, need: Need) -> FirstChange {
+        let facts = Facts { need: self.need(), ..self.facts() };
+        self.machine.lock().first_change(need, &facts)
+    }
+
+    /// Stops waiting for silent seeds, because this node has taken part in a cluster's first apply.
+    pub(crate) async fn end_wait_after_first_apply(&self) {
+        let finding = self.machine.lock().reports.finding(Need::Credentials);
+        if !matches!(finding, Finding::HasState(_)) {
+            self.end_wait().await;
+        }
+    }
+
+    pub(crate) async fn end_wait_if_due(&self) {
+        let facts = self.facts();
+        let is_due = self.machine.lock().may_end_wait(&facts);
+        if is_due && !self.node.phase.is_superseded() {
+            self.end_wait().await;
+        }
+    }
+
+    pub(super) fn obstacles(&self) -> Vec<Obstacle> {
+        let facts = self.facts();
+        self.machine.lock().obstacles(&facts)
+    }
+
+    /// Takes the locks of other services, so the caller must not have locked the machine.
+    pub(super) fn facts(&self) -> Facts {
+        // The plan is final only from this point on, so this is read first.
+        let has_started = self.node.phase.is_serving();
+        let (plan, cluster) = (self.node.config.plan(), self.node.cluster.as_deref());
+        let (settings, is_waiting) = (plan.cluster.as_ref(), self.node.phase.is_awaiting_state());
+        let owner = self.state_owner.as_deref();
+        Facts {
+            now: time::now(),
+            has_started,
+            has_rules: !plan.rules.is_empty(),
+            awaits_rules: plan.rules.is_empty() && settings.is_some_and(|plan| plan.shared_config),
+            is_waiting,
+            // This can scan all routes, which is too slow for every readiness probe.
+            need: if is_waiting { self.need() } else { None },
+            is_revision_confirmed: self.shared_config.iter().any(|shared| shared.is_confirmed()),
+            has_active_peer: cluster.is_some_and(Cluster::has_active_peer),
+            has_replaced_keys: cluster.and_then(Cluster::keyring) != self.initial_keys,
+            ready_when_locked_out: settings.is_some_and(|plan| plan.ready_when_locked_out),
+            replaced_by: owner.and_then(|owner| owner.ownership.lock().replaced_by()),
+            is_foreign: owner.is_some_and(|owner| owner.ownership.lock().is_foreign()),
+        }
+    }
+
+    pub(super) async fn remove_marker(&self) {
+        let plan = self.node.config.boot_plan.cluster.as_ref();
+        if let Some(dir) = plan.and_then(|plan| plan.state_dir.clone()) {
+            marker::remove(dir).await;
+        }
+    }
+
+    /// The state that the node lacks now.
+    fn need(&self) -> Option<Need> {
+        if self.shared_config.as_deref().is_some_and(SharedConfig::lacks_rules) {
+            Some(Need::Rules)
+        } else if !self.credentials.is_filled() && uses_store(&self.node.config.plan()) {
+            Some(Need::Credentials)
+        } else {
+            None
+        }
+    }
+
+    /// Saves the end of the wait before the node reports it, so that a power cut cannot undo it.
+    async fn end_wait(&self) {
+        if self.node.phase.is_awaiting_state() {
+            self.remove_marker().await;
+            self.node.phase.set_awaiting_state(false);
+        }
+    }
+}

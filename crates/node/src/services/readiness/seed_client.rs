@@ -1,0 +1,178 @@
+//! Sends the requests of the survey over the TLS channels of other services.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tidegate_base::common::{Endpoint, NodeId, NodeName};
+use tidegate_cluster::replication::channel::{Authentication, Channel, Error};
+use tidegate_cluster::{Cluster, ClusterPlan, replication};
+use tidegate_credentials::Heads;
+use tidegate_net::Resolver;
+use tidegate_net::resolver::interface_addresses;
+
+use super::seed_reports::{Need, Report};
+use super::survey::{Request, Response};
+use crate::peers::peer_calls::{PeerQuery, call_member, parse_envelope};
+use crate::peers::seeds::{STARTUP_LOOKUP_TIMEOUT, SeedList, Seeds};
+use crate::services::credentials::MISSING_SETTING;
+
+/// Long enough for each unresponsive name server to time out.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// In a larger cluster, this many peers stand for all of them.
+const MAX_TESTED_PEERS: usize = 16;
+
+/// A request to a silent seed does not keep the node alive.
+pub(crate) struct SeedClient {
+    pub(crate) cluster: Weak<Cluster>,
+    /// The settings with which the node has started.
+    pub(crate) plan: ClusterPlan,
+    pub(crate) resolver: Resolver,
+    pub(crate) key_channel: Option<Arc<Channel>>,
+    pub(crate) rules_channel: Option<Arc<Channel>>,
+    pub(crate) credentials_channel: Option<Arc<Channel>>,
+}
+
+impl SeedClient {
+    pub(super) async fn send(self: Arc<Self>, request: Request) -> Response {
+        match request {
+            Request::TestKnownPeers => {
+                let seeds =
+                    Seeds::resolve(&self.resolver, &self.plan.peers, STARTUP_LOOKUP_TIMEOUT);
+                let peers = self.known_peers(seeds.await.addresses());
+                Response::Tested(self.test_keys(peers).await)
+            }
+            Request::Test(peers) => Response::Tested(self.test_keys(peers).await),
+            Request::Resolve(subject, peers) => {
+                Response::Resolved(subject, self.resolve(&peers).await)
+            }
+            Request::Query(subject, seed) => {
+                Response::Reported(subject, seed, self.query(subject.need, seed).await)
+            }
+        }
+    }
+
+    async fn resolve(&self, peers: &[Endpoint]) -> SeedList {
+        let seeds = Seeds::resolve(&self.resolver, peers, LOOKUP_TIMEOUT).await;
+        let Some(cluster) = self.cluster.upgrade() else { return SeedList::default() };
+        seeds.others(self.plan.bind, cluster.address().0)
+    }
+
+    /// Queries whether `seed` has the state for `need`.
+    async fn query(&self, need: Need, seed: SocketAddr) -> Report {
+        let cluster = self.cluster.upgrade();
+        let Some((local, members)) = cluster.map(|cluster| (cluster.node_id(), cluster.members()))
+        else {
+            return Report::Silent;
+        };
+        let member = members.iter().find(|peer| peer.state.is_active() && peer.address.0 == seed);
+        let address =
+            member.map_or(self.plan.presumed_sync_address(seed), |peer| peer.sync_address);
+        let result = match (need, &self.rules_channel, &self.credentials_channel) {
+            (Need::Rules, Some(channel), _) => Box::pin(query_rules(channel, address)).await,
+            (Need::Credentials, _, Some(channel)) => {
+                Box::pin(query_credentials(channel, address, local)).await
+            }
+            _ => return Report::Silent,
+        };
+        match (result, member) {
+            (Ok(report), _) => report,
+            (Err(error), _) if error.is_unknown_key() => Report::Rejected,
+            // A seed without shared configuration fails the handshake, but so does a busy one.
+            (Err(Error::Handshake(_)), Some(member)) if need == Need::Rules => {
+                Box::pin(self.query_support(&member.name)).await
+            }
+            (Err(_), _) => Report::Silent,
+        }
+    }
+
+    /// A member counts as empty if a peer call shows that it does not use shared configuration.
+    async fn query_support(&self, member: &NodeName) -> Report {
+        let Some(cluster) = self.cluster.upgrade() else { return Report::Silent };
+        let response = call_member(&cluster, member, &PeerQuery::SharedConfig).await;
+        match response.and_then(|response| parse_envelope(&response.result.ok()?).ok()) {
+            Some(false) => Report::Empty,
+            Some(true) | None => Report::Silent,
+        }
+    }
+
+    /// The push/pull addresses of the `seeds` and of the members that `state_dir` lists.
+    fn known_peers(&self, mut seeds: Vec<SocketAddr>) -> Vec<SocketAddr> {
+        let Some(cluster) = self.cluster.upgrade() else { return Vec::new() };
+        let local = cluster.address().0;
+        // A host name can also resolve to another address family, or to this host's loopback address.
+        seeds.retain(|seed| {
+            seed.is_ipv4() == local.is_ipv4() && seed.ip().is_loopback() == local.ip().is_loopback()
+        });
+        let mut peers = cluster.initial_state().known_peers(&seeds);
+        // A handshake with this node itself would succeed with any key.
+        let host_ips = interface_addresses().unwrap_or_default();
+        peers.retain(|peer| *peer != local && !reaches_socket(*peer, self.plan.bind, &host_ips));
+        let tested = peers.into_iter().take(MAX_TESTED_PEERS);
+        tested.map(|peer| self.plan.presumed_sync_address(peer)).collect()
+    }
+
+    async fn test_keys(&self, peers: Vec<SocketAddr>) -> Vec<(SocketAddr, Authentication)> {
+        let Some(channel) = &self.key_channel else { return Vec::new() };
+        let handshakes = Vec::from_iter(peers.iter().map(|peer| channel.test_keys(*peer)));
+        let results = join_all(handshakes).await;
+        peers.into_iter().zip(results).collect()
+    }
+}
+
+async fn query_rules(channel: &Channel, seed: SocketAddr) -> Result<Report, Error> {
+    use replication::{Request, Response};
+    let request = channel.request::<Response>(seed, &Request::Status, &[], RESPONSE_TIMEOUT);
+    Ok(match request.await?.0 {
+        Response::Status(status) if status.head.is_some() => Report::HasState,
+        Response::Status(_) => Report::Empty,
+        _ => Report::Silent,
+    })
+}
+
+async fn query_credentials(
+    channel: &Channel,
+    seed: SocketAddr,
+    local: NodeId,
+) -> Result<Report, Error> {
+    use tidegate_credentials::{Request, Response};
+    let pull = serde_json::to_vec(&Request::Pull(Heads::default())).unwrap_or_default();
+    let ((), payload) = channel.request::<()>(seed, &local, &pull, RESPONSE_TIMEOUT).await?;
+    Ok(match serde_json::from_slice::<Result<Response, String>>(&payload) {
+        Ok(Ok(response)) if response.heads.count() > 0 => Report::HasState,
+        Ok(Ok(_)) => Report::Empty,
+        Ok(Err(error)) if error.starts_with(MISSING_SETTING) => Report::Empty,
+        Ok(Err(_)) | Err(_) => Report::Silent,
+    })
+}
+
+/// Whether traffic to `address` arrives at the local socket that is bound to `bind`.
+fn reaches_socket(address: SocketAddr, bind: SocketAddr, host_ips: &[IpAddr]) -> bool {
+    if bind.ip().is_unspecified() {
+        address.port() == bind.port() && host_ips.contains(&address.ip())
+    } else {
+        address == bind
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn seed_on_another_local_interface_is_not_a_peer() {
+        let host_ips = [[10, 0, 0, 1], [10, 1, 0, 1]].map(IpAddr::from);
+        for (seed, bind, is_local) in [
+            ("10.1.0.1:9090", "0.0.0.0:9090", true),
+            ("10.1.0.1:9091", "0.0.0.0:9090", false),
+            ("10.1.0.2:9090", "0.0.0.0:9090", false),
+            ("10.1.0.1:9090", "10.0.0.1:9090", false),
+            ("10.0.0.1:9090", "10.0.0.1:9090", true),
+        ] {
+            let result = reaches_socket(seed.parse().unwrap(), bind.parse().unwrap(), &host_ips);
+            assert_eq!(result, is_local, "{seed} with {bind}");
+        }
+    }
+}

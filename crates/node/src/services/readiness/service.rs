@@ -1,0 +1,135 @@
+//! Runs the [`Survey`] from the start of the node until its keys are confirmed and its wait has ended.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Weak};
+use std::time::Instant;
+
+use tidegate_base::common::time;
+use tidegate_cluster::Cluster;
+use tidegate_cluster::wire::Reason;
+use tokio::task::JoinSet;
+use tokio::time::sleep_until;
+
+use super::LOG_TARGET;
+use super::gate::JoinGate;
+use super::key_evidence::{KeyEvidence, KeyStatus};
+use super::seed_reports::Need;
+use super::survey::{ClusterView, Response, Survey};
+use crate::services::attendance::Attendance;
+use crate::services::credentials::CredentialService;
+use crate::services::{Hook, InheritedState, Service, Startup, Upgrade, done};
+use crate::state::Tasks;
+
+/// It does nothing on a standalone node.
+pub(crate) struct SurveyService {
+    pub(crate) gate: Arc<JoinGate>,
+    pub(crate) attendance: Arc<Attendance>,
+    pub(crate) credentials: Arc<CredentialService>,
+}
+
+impl Service for Arc<SurveyService> {
+    fn start<'a>(&'a self, tasks: &'a Tasks, step: Startup) -> Hook<'a> {
+        let phase = &self.gate.node.phase;
+        let first_step = if phase.is_successor { Startup::Serving } else { Startup::Reachable };
+        if step != first_step {
+            return done();
+        }
+        let survey = Survey::new(self.has_keys(), time::now());
+        tasks.spawn("seed survey", run(Arc::downgrade(self), survey));
+        if phase.is_successor && !phase.is_awaiting_state() {
+            // The previous process may have ended its wait without removing the marker.
+            return Box::pin(self.gate.remove_marker());
+        }
+        done()
+    }
+
+    fn upgrade<'a>(&'a self, step: Upgrade<'a>) -> Hook<'a> {
+        let node = &self.gate.node;
+        if let Upgrade::Import(state) = step {
+            if self.has_keys() {
+                self.gate.machine.lock().keys =
+                    KeyEvidence::rejected_by(state.rejecting_peers.clone());
+            }
+            node.phase.set_awaiting_state(state.is_awaiting_state && node.cluster.is_some());
+            self.credentials.resume_wait();
+        }
+        done()
+    }
+
+    fn export(&self, state: &mut InheritedState) {
+        state.rejecting_peers = self.gate.machine.lock().keys.rejecting_peers().to_vec();
+        state.is_awaiting_state = self.gate.node.phase.is_awaiting_state();
+    }
+}
+
+async fn run(weak: Weak<SurveyService>, mut survey: Survey) {
+    let (mut requests, mut response) = (JoinSet::new(), None);
+    loop {
+        let Some(service) = weak.upgrade() else { return };
+        let Some(next_step) = service.step(&mut survey, response.take(), &mut requests) else {
+            return;
+        };
+        service.gate.end_wait_if_due().await;
+        // The task must not keep the node alive while it sleeps.
+        drop(service);
+        tokio::select! {
+            Some(Ok(received)) = requests.join_next() => response = Some(received),
+            () = sleep_until(next_step.into()) => {}
+        }
+    }
+}
+
+impl SurveyService {
+    fn has_keys(&self) -> bool {
+        self.gate.client.iter().any(|client| client.key_channel.is_some())
+    }
+
+    /// Sends the requests that are due, and returns the time of the next step.
+    fn step(
+        &self,
+        survey: &mut Survey,
+        response: Option<Response>,
+        requests: &mut JoinSet<Response>,
+    ) -> Option<Instant> {
+        let gate = &self.gate;
+        let (cluster, client) = (gate.node.cluster.as_deref()?, gate.client.as_ref()?);
+        let (facts, plan, members) = (gate.facts(), gate.node.config.plan(), cluster.members());
+        let is_forgotten = |seed: SocketAddr| self.attendance.is_forgotten(seed);
+        let view = ClusterView {
+            peers: plan.cluster.as_ref().map(|plan| plan.peers.as_slice()).unwrap_or_default(),
+            members: &members,
+            slowdown: cluster.slowdown(),
+            undecryptable_datagrams: count_undecryptable(cluster),
+            is_confirmed_empty: facts.need.is_some_and(|need| self.is_confirmed_empty(need)),
+            is_forgotten: &is_forgotten,
+        };
+        let mut machine = gate.machine.lock();
+        let previous = machine.keys.status(facts.has_rules, facts.now);
+        for request in survey.step(&mut machine, &facts, &view, response, &mut rand::rng()) {
+            requests.spawn(Arc::clone(client).send(request));
+        }
+        let status = machine.keys.status(facts.has_rules, facts.now);
+        if status == KeyStatus::Rejected && previous != status {
+            let peers = machine.keys.rejecting_peers();
+            tracing::error!(target: LOG_TARGET, ?peers, "peers reject this node's gossip key or label");
+        }
+        if let Some(channel) = &client.key_channel {
+            channel.set_accepting(machine.keys.accepts_handshakes(facts.has_rules, facts.now));
+        }
+        survey.next_step(&facts, view.slowdown)
+    }
+
+    fn is_confirmed_empty(&self, need: Need) -> bool {
+        match need {
+            Need::Rules => self.gate.shared_config.iter().any(|shared| shared.is_confirmed_empty()),
+            Need::Credentials => self.credentials.is_confirmed_empty(),
+        }
+    }
+}
+
+fn count_undecryptable(cluster: &Cluster) -> u64 {
+    // A rotation changes the key ID. Other failures also result from a new label or node ID.
+    let unknown_key = Reason::UnknownKey.label();
+    let dropped = cluster.metrics().dropped;
+    dropped.iter().filter(|(label, _)| *label == unknown_key).map(|(_, count)| count).sum()
+}
