@@ -2,6 +2,7 @@
 
 use std::io::{BufReader, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::thread;
@@ -94,6 +95,19 @@ rules:
             thread::sleep(pause);
             self.send(&ALL_NODES, 5);
             assert_eq!(self.admitted, [quota; KEY_COUNT], "after a pause of {pause:?}");
+        }
+    }
+
+    /// Sends each new key in `keys` to every node once, and requires an exact countdown from `quota`.
+    #[track_caller]
+    pub(super) fn assert_countdown(&self, keys: Range<usize>, quota: usize) {
+        for key in keys {
+            for (sent, node) in (1..).zip(ALL_NODES) {
+                let address = self.cluster.web[(key + node) % ALL_NODES.len()];
+                let response = request(&mut connect(address), address, key);
+                let expected = format!(";r={};", quota - sent);
+                assert!(response.joined("ratelimit").contains(&expected), "{}", response.head);
+            }
         }
     }
 
@@ -193,16 +207,24 @@ fn send_concurrently(web: &[SocketAddr], nodes: &[usize], count: usize) -> [usiz
 
 /// Sends `count` requests on one connection, and returns the number admitted.
 fn run_client(address: SocketAddr, key: usize, count: usize) -> usize {
-    let stream = TcpStream::connect_timeout(&address, DEFAULT_TIMEOUT).expect("the node accepts");
-    stream.set_read_timeout(Some(DEFAULT_TIMEOUT)).unwrap();
-    let mut connection = BufReader::new(stream);
-    let request = format!("GET / HTTP/1.1\r\nHost: {address}\r\nX-Api-Key: key-{key}\r\n\r\n");
+    let mut connection = connect(address);
     let mut admitted = 0;
     for _ in 0..count {
-        connection.get_mut().write_all(request.as_bytes()).unwrap();
-        let response = Response::read(&mut connection).expect("the node responds");
+        let response = request(&mut connection, address, key);
         assert!(matches!(response.status, 200 | 429), "{}", response.head);
         admitted += usize::from(response.status == 200);
     }
     admitted
+}
+
+fn connect(address: SocketAddr) -> BufReader<TcpStream> {
+    let stream = TcpStream::connect_timeout(&address, DEFAULT_TIMEOUT).expect("the node accepts");
+    stream.set_read_timeout(Some(DEFAULT_TIMEOUT)).unwrap();
+    BufReader::new(stream)
+}
+
+fn request(connection: &mut BufReader<TcpStream>, address: SocketAddr, key: usize) -> Response {
+    let request = format!("GET / HTTP/1.1\r\nHost: {address}\r\nX-Api-Key: key-{key}\r\n\r\n");
+    connection.get_mut().write_all(request.as_bytes()).unwrap();
+    Response::read(connection).expect("the node responds")
 }

@@ -29,6 +29,24 @@ fn busy_keys_rarely_query_and_get_their_quota_across_an_upgrade_and_a_full_resta
 }
 
 #[test]
+#[ignore = "starts processes"]
+fn new_keys_get_their_count_without_a_query() {
+    const KEYS: usize = 20;
+    let Some(_permit) = acquire_permit(&[]) else { return };
+    let limit = "limit: 100, window: 300d, headers: true";
+    let cluster = BusyCluster::start(&[binary(), binary(), binary()], limit);
+    // A node that stalls on a busy host stops using its leases, so one good round is enough.
+    let is_free = |round: usize| {
+        cluster.wait_for_leases();
+        let before = cluster.query_count();
+        cluster.assert_countdown(round * KEYS..(round + 1) * KEYS, 100);
+        thread::sleep(SETTLE_TIME);
+        cluster.query_count() == before
+    };
+    assert!((0..5).any(is_free), "requests queried an owner in every round");
+}
+
+#[test]
 #[ignore = "release: needs an idle host"]
 fn killed_node_costs_busy_keys_no_more_than_the_failure_bounds() {
     let Some(_permit) = acquire_permit(&[Requirement::IdleHost]) else { return };

@@ -29,6 +29,17 @@ fn busy_keys_get_exactly_their_quota_beside_the_previous_release() {
 
 #[test]
 #[ignore = "release: needs the previous release"]
+fn headers_count_down_exactly_beside_the_previous_release() {
+    let Some(_permit) = acquire_permit(&[Requirement::EarlierReleases]) else { return };
+    for programs in mixed_clusters() {
+        let cluster = BusyCluster::start(&programs, "limit: 100, window: 300d, headers: true");
+        cluster.wait_for_leases();
+        cluster.assert_countdown(0..60, 100);
+    }
+}
+
+#[test]
+#[ignore = "release: needs the previous release"]
 fn quota_is_exact_across_a_rolling_upgrade_and_back() {
     check_upgrade_and_return(false);
 }

@@ -2,6 +2,7 @@
 
 mod charges;
 mod cluster;
+mod headers;
 mod plans;
 mod restarts;
 mod spellings;
