@@ -27,7 +27,9 @@ These scenarios run only on request:
 
   scale     measures what tidegate's cluster itself costs
   cost      measures the latency and the CPU time, including Redis, that a limit of 100 per minute
-            adds to a request, with `RateLimit` headers and with default settings (no headers)
+            adds to a request, with `RateLimit` headers and with default settings (no headers);
+            with headers, tidegate should add at most 1.5 times the CPU time that Redis adds, and
+            with `--backend-ms 1` less latency
   distance  loads pages of 15 requests under that limit with default settings, on one node and on
             nodes 30 ms apart; the cluster should add at most 10 ms to a page
   flood     saturates tidegate with clients that each exceed a limit of 12 per day; it reports the
@@ -35,6 +37,7 @@ These scenarios run only on request:
 
   benches/limits.py target/release/tidegate --nodes 3,10 --json limits.json
   benches/limits.py target/release/tidegate --only scale --nodes 3,10,30,60
+  benches/limits.py target/release/tidegate --only cost --fleets tidegate,redis --backend-ms 1
   benches/limits.py target/release/tidegate --only distance --fleets tidegate,redis
   benches/limits.py target/release/tidegate --only flood
 
@@ -85,6 +88,7 @@ def parse_arguments() -> argparse.Namespace:
     add("--fleets", type=names_from(FLEETS), default=DEFAULT_FLEETS, help="fleets to compare")
     add("--nodes", type=sizes, default=[3], help="cluster sizes, such as 3,10")
     add("--rtt", type=int, help="round trip between regions in ms (`regions`: 80, `distance`: 30)")
+    add("--backend-ms", type=float, default=0, help="make the backends take this time per request")
     add("--clients", type=int, default=100_000, help="set the number of clients in `flood`")
     add("--seed", type=int, default=1, help="select the arrivals and their nodes")
     add("--json", type=Path, metavar="FILE", help="also write the rows to this file")
@@ -93,6 +97,10 @@ def parse_arguments() -> argparse.Namespace:
         parser.error("pass the path of a tidegate binary")
     if min(*arguments.nodes, arguments.clients) < 1:
         parser.error("--nodes and --clients must be at least 1")
+    if arguments.backend_ms < 0:
+        parser.error("--backend-ms must not be negative")
+    if arguments.backend_ms and {"scale", "flood"} & set(arguments.only):
+        parser.error("scale and flood do not support --backend-ms")
     if 1 in arguments.nodes and {"rolling_restart", "kill", "slow_node"} & set(arguments.only):
         parser.error("rolling_restart, kill and slow_node need at least 2 nodes")
     return arguments
@@ -106,7 +114,7 @@ def measure(name: str, size: int, arguments: argparse.Namespace) -> tuple[int, l
     if name == "flood":
         return 0, asyncio.run(flood(binary, size, arguments.clients))
     rtt_ms = arguments.rtt or DEFAULT_RTT_MS.get(name, 0)
-    trial = Trial(binary, name, size, rtt_ms, arguments.seed)
+    trial = Trial(binary, name, size, rtt_ms, arguments.seed, arguments.backend_ms)
     if name == "distance":
         return rtt_ms, compare_with_one_node(trial, arguments.fleets)
     return rtt_ms, compare(trial, arguments.fleets)

@@ -37,6 +37,7 @@ class Trial:
     size: int
     rtt_ms: int
     seed: int
+    backend_ms: float
 
 
 def compare(trial: Trial, fleets: list[str]) -> list[Row]:
@@ -67,7 +68,7 @@ def play_in_own_session(trial: Trial, fleet: str) -> list[Row]:
 
 
 async def play(trial: Trial, fleet: str) -> list[Row]:
-    with open_lab(trial.binary, trial.rtt_ms) as lab:
+    with open_lab(trial.binary, trial.rtt_ms, trial.backend_ms) as lab:
         run = Run(FLEETS[fleet](lab, trial.size), trial.seed)
         await run.fleet.start()
         count = 16 * trial.size

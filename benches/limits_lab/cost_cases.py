@@ -60,7 +60,7 @@ CASES = [
         "100 per minute with headers, mostly first requests",
         60_000,
         Limit("visitors", 100, 60, 100),
-        {3: 2.53},
+        {3: 1.8},
     ),
     Case(
         "silent-visitors",

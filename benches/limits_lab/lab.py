@@ -1,5 +1,6 @@
 """Runs the backends and the servers of one fleet in their regions."""
 
+import sys
 import tempfile
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager
@@ -38,7 +39,11 @@ class Lab:
         write_nginx_config(file, f"http {{ {settings} {http} }}", modules)
         return [*nginx_command(file)]
 
-    def start_backends(self) -> None:
+    def start_backends(self, delay_ms: float) -> None:
+        if delay_ms:
+            script = Path(__file__).with_name("slow_backend.py")
+            self.spawn("backend", [sys.executable, script, str(delay_ms), *BACKENDS])
+            return
         listens = "".join(f"listen {backend};" for backend in BACKENDS)
         server = f"""server {{ {listens} location / {{ return 200 ok; }}
             location /healthz {{ access_log checks.log; return 200 ok; }} }}"""
@@ -49,11 +54,11 @@ class Lab:
 
 
 @contextmanager
-def open_lab(binary: Path, rtt_ms: int = 0) -> Iterator[Lab]:
+def open_lab(binary: Path, rtt_ms: int = 0, backend_ms: float = 0) -> Iterator[Lab]:
     with tempfile.TemporaryDirectory() as directory, ExitStack() as stack:
         bench = Bench(binary, rounds=1, seconds=0, directory=Path(directory), stack=stack)
         lab = Lab(bench, rtt_ms)
         if rtt_ms:
             lab.regions[2] = add_second_region(stack, rtt_ms)
-        lab.start_backends()
+        lab.start_backends(backend_ms)
         yield lab
