@@ -33,15 +33,27 @@ pub struct ClusterSize {
     pub alive: usize,
     /// Live nodes, plus nodes that failed without leaving.
     pub known: usize,
+    /// The live nodes from which this node is cut off, but which it has not declared failed yet.
+    pub unreachable: usize,
 }
 
 impl ClusterSize {
     /// A node that never had a peer.
-    pub const ALONE: ClusterSize = ClusterSize { alive: 1, known: 1 };
+    pub const ALONE: ClusterSize = ClusterSize::new(1, 1);
 
-    /// Whether the node has known peers, but none is alive.
+    /// The size of a cluster in which all `alive` nodes are reachable.
+    pub const fn new(alive: usize, known: usize) -> Self {
+        ClusterSize { alive, known, unreachable: 0 }
+    }
+
+    /// The number of nodes on this side of a partition, including this one.
+    pub fn reachable(self) -> usize {
+        self.alive.saturating_sub(self.unreachable).max(1)
+    }
+
+    /// Whether the node has known peers, but reaches none of them.
     pub fn isolated(self) -> bool {
-        self.alive <= 1 && self.known > 1
+        self.reachable() == 1 && self.known > 1
     }
 }
 

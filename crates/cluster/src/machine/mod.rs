@@ -40,6 +40,7 @@ use crate::limits::requests::PendingRequests;
 use crate::limits::sync::LimitSync;
 use crate::membership::driver::Driver;
 use crate::membership::identity::Identity;
+use crate::membership::reachability::Reachability;
 use crate::membership::rejoin::RejoinSchedule;
 use crate::membership::roster::Roster;
 use crate::ownership::Ownership;
@@ -80,6 +81,7 @@ pub struct GossipMachine {
     // Membership
     driver: Driver,
     roster: Roster,
+    reachability: Reachability,
     joining: join::Joining,
     rejoin: RejoinSchedule,
     member_sync: AntiEntropy,
@@ -135,6 +137,7 @@ impl GossipMachine {
             calls: PendingCalls::default(),
             driver,
             roster: Roster::default(),
+            reachability: Reachability::new(now, setup.profile),
             joining: join::Joining::new(secret),
             rejoin: RejoinSchedule::new(now),
             member_sync: AntiEntropy::new(member_sync::TIMING, now),
@@ -387,7 +390,7 @@ impl GossipMachine {
 /// `failed` members. A node without live peers assumes that its `remembered` peers still exist.
 fn compute_cluster_size(alive: usize, failed: usize, remembered: usize) -> ClusterSize {
     let known = alive + failed;
-    ClusterSize { alive, known: if alive > 1 { known } else { known.max(1 + remembered) } }
+    ClusterSize::new(alive, if alive > 1 { known } else { known.max(1 + remembered) })
 }
 
 #[cfg(test)]

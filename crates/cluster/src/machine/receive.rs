@@ -74,6 +74,7 @@ impl GossipMachine {
         }
         self.ownership.unresponsive.record_contact(sender);
         self.roster.record_contact(now, sender);
+        self.reachability.record_contact(now);
         self.check_loopback_member(now, from, sender)?;
         if kind == Kind::Swim {
             return self.receive_swim(now, sender, payload);

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use rand::seq::IteratorRandom;
 use tidegate_base::common::Actor;
+use tidegate_limits::ClusterSize;
 
 use super::{GossipMachine, MachineDeps, Output, compute_cluster_size};
 use crate::membership::identity::Identity;
@@ -72,6 +73,9 @@ impl GossipMachine {
         self.limit_sync.set_pace(pace);
         self.ownership.routes.set_slowdown(pace.slowdown());
         self.schedule.roster_stale |= self.driver.take_states_changed();
+        self.reachability.check(now, self.driver.slowdown() > 1);
+        self.schedule.roster_stale |=
+            self.reachability.unreachable_count() != self.cluster_size.unreachable;
         self.refresh_roster_if_due(now);
         self.update_address(now);
         self.send_view_digest(now);
@@ -146,7 +150,12 @@ impl GossipMachine {
         let alive = self.participants().count();
         let recently_failed = self.roster.rows().filter(|row| row.failed_recently(now)).count();
         let remembered = self.saved_peer_count().max(usize::from(self.seeds_imply_peer()));
-        let cluster_size = compute_cluster_size(alive, recently_failed, remembered);
+        let peers = self.roster.rows().filter(|row| row.is_participant());
+        self.reachability.set_peers(now, peers.map(|row| (row.identity.actor, row.state)));
+        let cluster_size = ClusterSize {
+            unreachable: self.reachability.unreachable_count(),
+            ..compute_cluster_size(alive, recently_failed, remembered)
+        };
         self.update_limit_owners(now);
         if cluster_size != self.cluster_size {
             if self.cluster_size.alive <= 1 && cluster_size.alive > 1 {

@@ -8,6 +8,7 @@ pub mod identity;
 mod lag;
 pub mod local_health;
 pub(crate) mod quarantine;
+pub(crate) mod reachability;
 pub mod rejoin;
 pub mod roster;
 pub mod round_trips;

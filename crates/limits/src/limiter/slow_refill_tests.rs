@@ -104,7 +104,7 @@ proptest! {
         let nodes = [1, 2].map(|secret| {
             let (registry, limiter) = (LimiterRegistry::new(), Limiter::new(cluster_plan.clone(), 1, secret, start));
             registry.replace(vec![Arc::new(limiter)]);
-            registry.set_cluster_size(start, ClusterSize { alive: 2, known: 2 });
+            registry.set_cluster_size(start, ClusterSize::new(2, 2));
             registry
         });
         let mut owner: [ReferenceBucket; 3] = Default::default();
@@ -229,7 +229,7 @@ fn remote_usage_persists_across_days_of_idleness() {
     let cluster_plan =
         LimitPlan { scope: LimitScope::Cluster, sharing, ..plan(token_bucket(30 * DAY, 30)) };
     let limiter = Limiter::new(cluster_plan, 1, 2, start);
-    limiter.set_cluster_size(start, ClusterSize { alive: 2, known: 2 });
+    limiter.set_cluster_size(start, ClusterSize::new(2, 2));
     let key = limiter.key(client(1)).unwrap();
     // This node has never seen the client.
     limiter.apply_low_level(start, key, 3.0);
@@ -246,7 +246,7 @@ fn remote_usage_persists_across_days_of_idleness() {
 #[test]
 fn temporary_rate_share_preserves_usage() {
     let start = time::now();
-    let full_cluster = ClusterSize { alive: 3, known: 3 };
+    let full_cluster = ClusterSize::new(3, 3);
     for algorithm in [token_bucket(DAY, 10), fixed_window(DAY, 10)] {
         for (on_partition, on_isolated, alive) in [
             (OnPartition::Proportional, OnIsolated::LocalFull, 2),
@@ -260,7 +260,7 @@ fn temporary_rate_share_preserves_usage() {
             limiter.set_cluster_size(start, full_cluster);
             let mut taken = count_admitted(&limiter, client(1), 8, start);
             for _ in 0..3 {
-                limiter.set_cluster_size(start, ClusterSize { alive, known: 3 });
+                limiter.set_cluster_size(start, ClusterSize::new(alive, 3));
                 taken += count_admitted(&limiter, client(1), 1, start);
                 limiter.set_cluster_size(start, full_cluster);
             }

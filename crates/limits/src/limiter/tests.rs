@@ -16,7 +16,7 @@ fn auto_plan(rate: f64, burst: f64) -> LimitPlan {
 }
 
 fn cluster_of(nodes: usize) -> ClusterSize {
-    ClusterSize { alive: nodes, known: nodes }
+    ClusterSize::new(nodes, nodes)
 }
 
 /// A limiter in a cluster of `nodes` nodes.
@@ -321,8 +321,8 @@ fn report_includes_level_only_after_owner_responds() {
 #[test]
 fn partition_and_isolation_policies_scale_rate() {
     let start = time::now();
-    let half = ClusterSize { alive: 2, known: 4 };
-    let isolated = ClusterSize { alive: 1, known: 4 };
+    let half = ClusterSize::new(2, 4);
+    let isolated = ClusterSize::new(1, 4);
     for (on_partition, on_isolated, size, expected) in [
         (OnPartition::Full, OnIsolated::LocalFull, half, 1000),
         (OnPartition::Proportional, OnIsolated::LocalFull, half, 500),
@@ -561,10 +561,10 @@ fn proportional_share_divides_burst_and_preserves_usage() {
     };
     let limiter = clustered_limiter(3, LimitPlan { sharing, ..plan(0.001, 99.0) }, start);
     assert_eq!(count_admitted(&limiter, client(1), 80, start), 80);
-    limiter.set_cluster_size(start, ClusterSize { alive: 1, known: 3 });
+    limiter.set_cluster_size(start, ClusterSize::new(1, 3));
     assert_eq!(count_admitted(&limiter, client(1), 200, start), 0);
     assert_eq!(count_admitted(&limiter, client(2), 200, start), 33);
-    limiter.set_cluster_size(start, ClusterSize { alive: 3, known: 3 });
+    limiter.set_cluster_size(start, ClusterSize::new(3, 3));
     assert_eq!(count_admitted(&limiter, client(1), 200, start), 19);
     assert_eq!(count_admitted(&limiter, client(2), 200, start), 66);
 }

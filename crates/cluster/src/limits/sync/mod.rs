@@ -294,6 +294,10 @@ impl LimitSync {
         levels.set_cluster_size(now, size);
         holder.shift_levels(|limit| -(cx.withheld_tokens(limit) as f32));
         self.tables.apply_rate_shares(now, levels);
+        // The local tables accept no levels while `on_isolated: deny` applies, which may have ended.
+        if !self.tables.has_peers() {
+            self.tables.copy_all_levels(now, levels);
+        }
     }
 }
 

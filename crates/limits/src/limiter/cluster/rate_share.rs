@@ -102,7 +102,7 @@ impl Limiter {
         let sharing = &self.plan.sharing;
         let proportional = match sharing.on_partition {
             OnPartition::Full => 1.0,
-            OnPartition::Proportional => f64::from(nodes) / known,
+            OnPartition::Proportional => size.reachable() as f64 / known,
         };
         let share = match sharing.on_isolated {
             OnIsolated::LocalShare if size.isolated() => 1.0 / known,

@@ -14,7 +14,7 @@ fn limiter(id: u64, scope: LimitScope, start: Instant) -> Arc<Limiter> {
 }
 
 fn cluster_of(nodes: usize) -> ClusterSize {
-    ClusterSize { alive: nodes, known: nodes }
+    ClusterSize::new(nodes, nodes)
 }
 
 fn client(n: u32) -> IpAddr {

@@ -285,7 +285,7 @@ proptest! {
         let limits = limits(plans, start);
         let registry = LimiterRegistry::new();
         registry.replace(limits.limits.iter().map(|limit| Arc::clone(limit.limiter())).collect());
-        registry.set_cluster_size(start, ClusterSize { alive: 2, known: 2 });
+        registry.set_cluster_size(start, ClusterSize::new(2, 2));
         let mut reference: HashMap<(usize, u64), ReferenceBucket> = HashMap::new();
         let mut now = Duration::ZERO;
         let mut admitted_sum = 0;

@@ -19,7 +19,7 @@ fn clustered_limits(
     let limits = limits(plans.iter().cloned(), start);
     let registry = LimiterRegistry::new();
     registry.replace(limits.limits.iter().map(|limit| Arc::clone(limit.limiter())).collect());
-    registry.set_cluster_size(start, ClusterSize { alive: 10, known: 10 });
+    registry.set_cluster_size(start, ClusterSize::new(10, 10));
     (limits, registry)
 }
 
