@@ -57,6 +57,18 @@ impl ClusterSize {
     }
 }
 
+/// The usage of a key according to a node's local table.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct SeenUsage {
+    /// The tokens used across the cluster: the last level that the node has received, and its own
+    /// admissions since then.
+    pub used: f64,
+    /// The low bits of the node's cumulative admissions.
+    pub total: u32,
+    /// The last admissions in `total` that the node's share of the rate has not refilled.
+    pub recent: u32,
+}
+
 /// Supplies this node's usage reports to the cluster.
 pub trait UsageSource: Send + Sync {
     /// Moves up to `max` urgent reports to `out`. A report is urgent once its key has passed a
@@ -190,6 +202,16 @@ pub trait LevelSink: Send + Sync {
 
     /// Raises the usage of `key` in the local table to the `used` tokens that its owner has counted.
     fn raise_usage(&self, _now: Instant, _limit: LimitId, _key: KeyHash, _used: f64) {}
+
+    /// The usage of a key in the local table, or `None` if the key is not tracked.
+    fn seen_usage(&self, _now: Instant, _key: (LimitId, KeyHash)) -> Option<SeenUsage> {
+        None
+    }
+
+    /// The keys that have usage in the local table of `limit`.
+    fn seen_keys(&self, _now: Instant, _limit: LimitId) -> Vec<KeyHash> {
+        Vec::new()
+    }
 
     /// Aligns the fixed windows of all limits to the wall clock, which shows `unix_ms` at `now`.
     /// Usage is kept, unless its window has ended by that clock.

@@ -82,6 +82,11 @@ impl Reservations {
         self.of(key).iter().find(|(actor, _)| *actor == holder).map(|(_, reservation)| reservation)
     }
 
+    /// Whether `holder` has a reservation of `key`, or has claimed its tokens in the last second.
+    pub(super) fn has_recent_claim(&self, key: LimitedKey, holder: Actor) -> bool {
+        self.get(key, holder).is_some() || self.finished.contains_key(&(key, holder))
+    }
+
     /// Detects a repeated or outdated token request from `holder`. Returns `None` if `seq` is new,
     /// and otherwise the tokens that it was granted and that are still reserved.
     pub(super) fn granted_if_duplicate(

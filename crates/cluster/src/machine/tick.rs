@@ -237,6 +237,9 @@ impl GossipMachine {
         let running = self.roster.rows().filter(|row| row.state.is_active());
         let running = running.map(|row| row.identity.actor);
         self.limit_sync.set_peers(now, &running.collect(), &*self.deps.levels);
+        let failed = self.roster.rows().filter(|row| row.state == MemberState::Failed);
+        let failed = failed.map(|row| row.identity.actor);
+        self.limit_sync.set_failed(now, &failed.collect(), &*self.deps.levels);
     }
 
     /// Applies the node metadata and leave announcements that arrived as membership broadcasts.

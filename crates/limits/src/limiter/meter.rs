@@ -365,7 +365,7 @@ impl Meter {
     }
 
     /// Whether the period is at least `span`, apart from rounding.
-    pub(crate) fn lasts_for(&self, span: Duration) -> bool {
+    pub fn lasts_for(&self, span: Duration) -> bool {
         self.period() >= ticks_of(span) - ticks_of(span) / 1000
     }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tidegate_test_support::response::Response;
 
 use crate::harness::host::Host;
-use crate::harness::node::DEFAULT_TIMEOUT;
+use crate::harness::node::{DEFAULT_TIMEOUT, Node};
 use crate::harness::test_cluster::{Gossip, NODE_NAMES, TestCluster};
 use crate::harness::wait_until;
 use crate::upgrade::{UpgradableNode, stop_together};
@@ -109,6 +109,10 @@ rules:
                 assert!(response.joined("ratelimit").contains(&expected), "{}", response.head);
             }
         }
+    }
+
+    pub(super) fn node(&self, index: usize) -> &Node {
+        &self.cluster.nodes[index]
     }
 
     /// The number of queries to owners that the running processes have made.

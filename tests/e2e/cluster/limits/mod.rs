@@ -6,6 +6,7 @@ mod busy_cluster;
 mod busy_keys;
 mod earlier_releases;
 mod generator;
+mod partitions;
 mod scenarios;
 mod table;
 mod testbed;

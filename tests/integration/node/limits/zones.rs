@@ -13,14 +13,15 @@ async fn stored_keys(node: &TestNode) -> u64 {
     value.unwrap().parse().unwrap()
 }
 
-/// A node that is alone in one of two zones must store a copy of the only key.
+/// A node that is alone in one of two zones must store a copy of the only key. The window is
+/// shorter than an hour, because every node would otherwise have a spare copy.
 #[tokio::test(flavor = "multi_thread")]
 async fn reload_of_a_zone_moves_the_backup() {
     let backend = Backend::echo().await;
     let hosts: [Ipv4Addr; 3] = std::array::from_fn(|_| unique_host());
     let config = |index: usize, zone: &str| {
         let addresses = format!("bind_addr: '{}:9090', peers: ['{}:9090']", hosts[index], hosts[0]);
-        let limit = "rate_limit: { limit: 5, window: 30d, consistency: strict }";
+        let limit = "rate_limit: { limit: 5, window: 30m, consistency: strict }";
         let rule = web_rule(hosts[index], &format!("backends: ['{}'], {limit}", backend.address));
         format!("cluster: {{ node_name: n{index}, zone: {zone}, {addresses} }}\n{rule}")
     };

@@ -39,6 +39,9 @@ impl OwnerTable {
             }
         };
         self.add_share(index, reporter, new_tokens);
+        if new_tokens > 0 {
+            self.uncopied.insert(index);
+        }
         let entry = &mut self.entries[index];
         entry.used =
             meter.debit(entry.used, granted_at.ticks, f64::from(new_tokens)).max(entry.used);
@@ -80,6 +83,27 @@ impl OwnerTable {
         if let Some(row) = self.rows.find_mut(self.entries[index].first_row, reporter) {
             row.share += (f64::from(tokens) - row.share).min(unattributed).max(0.0);
         }
+    }
+
+    /// Counts up to `gap` admissions of `reporter`, which end at its cumulative `total`, without
+    /// debiting them. Usage that is attributed to no node comes from a cached level, which has
+    /// included these admissions. Returns their number, which that usage limits.
+    pub fn attribute_gap(
+        &mut self,
+        now: TableTime,
+        meter: &Meter,
+        (key, reporter): (KeyHash, Reporter),
+        (total, gap): (u32, u32),
+    ) -> u32 {
+        let Some(index) = self.find(KeySlot::from_key(key)) else { return 0 };
+        let attributed = self.subtract_refill(now, meter, index);
+        let tokens = gap.min((self.tokens_used(now, meter, index) - attributed).round() as u32);
+        let row = self.rows.find_mut(self.entries[index].first_row, reporter);
+        let (Some(row), 1..) = (row, tokens) else { return 0 };
+        let total = total.wrapping_sub(gap - tokens);
+        row.counter.merge(CounterReport { total, tenure: tokens, recent: tokens }, false);
+        row.share += f64::from(tokens);
+        tokens
     }
 
     /// The time since `reporter` last reported `key`, or zero if it never has.
@@ -124,13 +148,17 @@ impl OwnerTable {
         let entry = &mut self.entries[index];
         let Some(row) = self.rows.find_mut(entry.first_row, reporter) else { return };
         let tokens = row.counter.refund(total, refunded);
+        if tokens == 0 {
+            return;
+        }
         row.share = (row.share - f64::from(tokens)).max(0.0);
         entry.used = meter.credit(entry.used, now.ticks, tokens);
         self.mark_changed(index);
     }
 
-    /// Includes the key at `index` in the next periodic update of its reporters.
+    /// Includes the key at `index` in the next periodic update of its reporters and spare copies.
     pub(super) fn mark_changed(&mut self, index: usize) {
+        self.uncopied.insert(index);
         let entry = &mut self.entries[index];
         if !std::mem::replace(&mut entry.changed, true) {
             self.changed.push(KeySlot(entry.key));

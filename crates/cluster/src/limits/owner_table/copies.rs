@@ -149,6 +149,10 @@ impl OwnerTable {
         // The copy supplies the key's earlier usage, so it no longer has to be estimated.
         (entry.adopting_since, entry.excess) = (0, Default::default());
         // Less than half a token is refill during the copy's transit, not a new admission.
-        Some(self.tokens_used(now, meter, index) - local_used >= 0.5)
+        let has_grown = self.tokens_used(now, meter, index) - local_used >= 0.5;
+        if has_grown {
+            self.uncopied.insert(index);
+        }
+        Some(has_grown)
     }
 }

@@ -28,6 +28,7 @@ mod storage;
 mod table_time;
 #[cfg(test)]
 mod tests;
+mod uncopied;
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -43,6 +44,7 @@ pub use self::messages::{LevelMessage, LowLevelCheck, ReportedRate};
 use self::rows::{END_OF_LIST, Row, RowPool};
 pub use self::table_time::TableTime;
 use self::table_time::elapsed_since;
+use self::uncopied::Positions;
 use crate::crdt::{Counter, CounterReport};
 use crate::limits::bf16::Bf16;
 
@@ -104,6 +106,7 @@ pub struct OwnerTable {
     max_keys: usize,
     rows: RowPool,
     changed: Vec<KeySlot>,
+    uncopied: Positions,
     sweep_cursor: usize,
     silence_timeout: Duration,
     /// How long the level of a new key is adopted from its reporters.
@@ -130,6 +133,7 @@ impl OwnerTable {
             max_keys: max_keys.max(1),
             rows: RowPool::new(),
             changed: Vec::new(),
+            uncopied: Positions::default(),
             sweep_cursor: 0,
             silence_timeout: MIN_SILENCE_TIMEOUT.max(2 * interval),
             adoption_period: 2 * interval,

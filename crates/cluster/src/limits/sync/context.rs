@@ -6,6 +6,7 @@ use tidegate_base::common::{Actor, KeyHash, LimitId};
 use tidegate_limits::LevelSink;
 
 use super::catch_up::{CatchUp, FetchResult};
+use super::lost_owners::LostOwners;
 use super::resets::Resets;
 use super::schedule::Schedule;
 use super::tables::OwnerTables;
@@ -18,6 +19,7 @@ pub(super) struct Context<'a> {
     pub(super) transport: &'a mut Transport,
     pub(super) catch_up: &'a mut CatchUp,
     pub(super) resets: &'a Resets,
+    pub(super) lost_owners: &'a LostOwners,
     pub(super) schedule: &'a mut Schedule,
     pub(super) levels: &'a dyn LevelSink,
 }

@@ -141,6 +141,7 @@ impl LimitSync {
         self.catch_up.send_fetches(&mut self.transport.links, now);
         let is_active = self.is_active();
         self.catch_up.send_status_requests(&mut self.transport.links, now, is_active, &self.tables);
+        self.spare_copies.send(&self.tables, &mut self.transport.links, now, levels);
         self.queue_forwards(now);
         let payloads = self.pack_messages(now, routes);
         self.schedule.record_sent(now, payloads.len());
@@ -206,6 +207,14 @@ impl LimitSync {
                 if self.resets.has_outdated_row(&self.tables, from.actor, &records) =>
             {
                 Response::Status { in_sync: false }
+            }
+            Request::Store(records)
+                if same_view && self.tables.are_spare_copies(from.actor, &records) =>
+            {
+                self.queue_forwards(now);
+                let is_complete = self.handover.is_done_for(from.actor);
+                self.tables.store_spare_copies(now, &records, is_complete, levels);
+                Response::Stored
             }
             Request::Store(records) => {
                 // Such a sender may not know every owner that needs the records.
@@ -273,7 +282,10 @@ impl LimitSync {
                     owner.release_reports(cx, now, (LimitId(limit), KeyHash::from_be_bytes(key)));
                 }
             }
-            (Request::Store(_), Response::Stored) => self.handover.record_stored(now, to),
+            (Request::Store(_), Response::Stored) => {
+                self.handover.record_stored(now, to, seq);
+                self.spare_copies.queues.finish_request(to, seq);
+            }
             (Request::Recalls(recalls), Response::Recalled(progress)) => {
                 self.handle_recalled(now, to, &recalls, progress)
             }
@@ -287,7 +299,10 @@ impl LimitSync {
             Request::Status => self.catch_up.record_status_failure(to, seq),
             Request::Claims(limit, rows) => self.holder.record_failure((to, seq), &limit, &rows),
             Request::Fetch(limit, keys) => self.catch_up.cancel_fetches(limit, &keys),
-            Request::Store(records) => self.handover.requeue(to, &records),
+            Request::Store(records) => {
+                self.handover.requeue((to, seq), &records);
+                self.spare_copies.queues.requeue((to, seq), &records);
+            }
             Request::Recalls(recalls) => self.owner.record_recalled(now, to, &recalls, None),
         }
     }

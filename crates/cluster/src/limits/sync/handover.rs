@@ -3,23 +3,20 @@
 //! When the owners change, every node scans its tables and queues each key for its new owners. A
 //! key leaves a queue only when the recipient has acknowledged it.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use tidegate_base::common::{Actor, KeyHash, LimitId};
+use tidegate_base::common::{Actor, LimitId};
 use tidegate_limits::LevelSink;
 
+use super::copy_queues::{CopyQueues, Purpose};
 use super::former_owners::FormerOwners;
 use super::tables::{MIN_REFILL_TIME, OwnerTables, SCAN_STEP};
 use crate::limits::LimitedKey;
 use crate::limits::links::Links;
 use crate::limits::owners::Owners;
 use crate::wire::MAX_DATAGRAM;
-use crate::wire::usage::{Request, UsageRecords};
-
-/// Maximum unacknowledged requests to one peer. Several senders together must not overflow that
-/// peer's socket buffer.
-const MAX_IN_FLIGHT: usize = 16;
+use crate::wire::usage::UsageRecords;
 
 #[derive(Debug, Default)]
 pub(super) struct Handover {
@@ -28,43 +25,8 @@ pub(super) struct Handover {
     /// Limits that are still to be scanned, and the position in the first one.
     unscanned: VecDeque<LimitId>,
     position: usize,
-    queues: BTreeMap<Actor, HandoverQueue>,
+    queues: CopyQueues,
     last_progress: Option<Instant>,
-}
-
-#[derive(Debug, Default)]
-struct HandoverQueue {
-    keys: KeySet,
-    in_flight: usize,
-}
-
-/// Keys grouped by limit. The map contains no empty sets.
-#[derive(Debug, Default)]
-struct KeySet(BTreeMap<LimitId, BTreeSet<KeyHash>>);
-
-impl KeySet {
-    fn insert(&mut self, (limit, key): LimitedKey) {
-        self.0.entry(limit).or_default().insert(key);
-    }
-
-    fn first_limit(&self) -> Option<LimitId> {
-        self.0.keys().next().copied()
-    }
-
-    fn pop(&mut self, limit: LimitId) -> Option<KeyHash> {
-        let keys = self.0.get_mut(&limit)?;
-        let key = keys.pop_first();
-        if keys.is_empty() {
-            self.0.remove(&limit);
-        }
-        key
-    }
-}
-
-impl HandoverQueue {
-    fn is_empty(&self) -> bool {
-        self.keys.0.is_empty() && self.in_flight == 0
-    }
 }
 
 impl Handover {
@@ -79,11 +41,11 @@ impl Handover {
     }
 
     pub(super) fn retain_peers(&mut self, is_running: impl Fn(Actor) -> bool) {
-        self.queues.retain(|peer, _| is_running(*peer));
+        self.queues.retain_peers(is_running);
     }
 
     pub(super) fn is_done(&self) -> bool {
-        self.unscanned.is_empty() && self.queues.values().all(HandoverQueue::is_empty)
+        self.unscanned.is_empty() && self.queues.recipients().next().is_none()
     }
 
     /// Whether the scan has ended, and `peer` has received all of its keys.
@@ -99,30 +61,25 @@ impl Handover {
     pub(super) fn queue_forwards(&mut self, tables: &mut OwnerTables) -> bool {
         let forwards = tables.take_forwards();
         for (owner, key) in &forwards {
-            self.queues.entry(*owner).or_default().keys.insert(*key);
+            self.queues.insert(*owner, *key);
         }
         !forwards.is_empty()
     }
 
     pub(super) fn has_queued(&self, peer: Actor) -> bool {
-        self.queues.get(&peer).is_some_and(|queue| !queue.is_empty())
+        self.queues.has_queued(peer)
     }
 
-    /// Records that `peer` acknowledged one batch of handed-over keys.
-    pub(super) fn record_stored(&mut self, now: Instant, peer: Actor) {
-        if let Some(queue) = self.queues.get_mut(&peer) {
-            queue.in_flight = queue.in_flight.saturating_sub(1);
+    /// Records that `peer` has acknowledged request `seq`.
+    pub(super) fn record_stored(&mut self, now: Instant, peer: Actor, seq: u32) {
+        if self.queues.finish_request(peer, seq) {
             self.last_progress = Some(now);
         }
     }
 
-    /// Queues the keys of a failed request again.
-    pub(super) fn requeue(&mut self, peer: Actor, records: &UsageRecords) {
-        let Some(queue) = self.queues.get_mut(&peer) else { return };
-        queue.in_flight = queue.in_flight.saturating_sub(1);
-        for row in &records.rows {
-            queue.keys.insert((LimitId(records.limit.id), KeyHash::from_be_bytes(row.key)));
-        }
+    /// See [`CopyQueues::requeue`].
+    pub(super) fn requeue(&mut self, request: (Actor, u32), records: &UsageRecords) {
+        self.queues.requeue(request, records);
     }
 
     /// Queues `key` for handover to each current owner that did not own it under all former owner
@@ -142,7 +99,7 @@ impl Handover {
             return;
         }
         for (owner, _) in current.filter(|(owner, is_new)| *is_new && *owner != local) {
-            self.queues.entry(owner).or_default().keys.insert((limit, key));
+            self.queues.insert(owner, (limit, key));
         }
     }
 
@@ -157,17 +114,8 @@ impl Handover {
         budget_bytes: usize,
     ) {
         self.scan_for_moved_keys(tables, now, levels);
-        self.queues.retain(|_, queue| !queue.is_empty());
-        let mut datagrams = budget_bytes.div_ceil(MAX_DATAGRAM);
-        let mut peers: VecDeque<Actor> = self.queues.keys().copied().collect();
-        while datagrams > 0
-            && let Some(peer) = peers.pop_front()
-        {
-            if links.is_responsive(peer) && self.send_batch(tables, links, now, peer, levels) {
-                datagrams -= 1;
-                peers.push_back(peer);
-            }
-        }
+        let datagrams = budget_bytes.div_ceil(MAX_DATAGRAM);
+        self.queues.send((tables, levels), links, now, Purpose::Handover, datagrams);
     }
 
     /// Scans up to `SCAN_STEP` more table entries, and queues the keys that have new owners.
@@ -200,33 +148,5 @@ impl Handover {
         if self.unscanned.is_empty() && tables.owners().members().contains(&tables.local()) {
             self.former_owners.clear();
         }
-    }
-
-    /// Sends `peer` the next batch of keys that are being handed over to it. Returns `false` if
-    /// nothing is queued for the peer, or too many batches are unacknowledged.
-    fn send_batch(
-        &mut self,
-        tables: &OwnerTables,
-        links: &mut Links,
-        now: Instant,
-        peer: Actor,
-        levels: &dyn LevelSink,
-    ) -> bool {
-        let Some(queue) = self.queues.get_mut(&peer) else { return false };
-        let limit = if queue.in_flight < MAX_IN_FLIGHT { queue.keys.first_limit() } else { None };
-        if let Some(limit) = limit {
-            let mut keys = std::iter::from_fn(|| queue.keys.pop(limit));
-            // The owners may have changed again since the key was queued.
-            let keys = keys.by_ref().filter(|key| {
-                tables.owners().for_key(limit, *key).is_some_and(|owners| owners.contains(peer))
-            });
-            let (batches, left_over) = tables.pack_keys(now, limit, keys, levels);
-            left_over.into_iter().for_each(|key| queue.keys.insert((limit, key)));
-            for records in batches {
-                queue.in_flight += 1;
-                links.send(now, peer, Request::Store(records));
-            }
-        }
-        limit.is_some()
     }
 }

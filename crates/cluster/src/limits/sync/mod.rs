@@ -21,25 +21,30 @@
 //! | `terms` | Carries the grants and recalls of leases between both roles of all nodes. |
 //! | `tables` | Stores the usage of the keys that this node owns or backs up. |
 //! | `handover`, `catch_up`, `resets` | Bring a node's tables up to date after a change or an outage. |
+//! | `spare_copies`, `lost_owners` | Keep the usage of keys whose owner and backup are both lost. |
 //! | `transport` | Delivers messages, and tracks which peers respond. |
 
 mod api;
 mod catalog;
 mod catch_up;
 mod context;
+mod copy_queues;
 mod exchange;
 mod former_owners;
 mod handover;
 mod holder;
+mod lost_owners;
 mod owner;
 mod rate_shares;
 mod resets;
 mod resetting;
 mod schedule;
+mod spare_copies;
 mod tables;
 mod terms;
 mod transport;
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::Actor;
@@ -49,9 +54,11 @@ use self::catch_up::CatchUp;
 use self::context::Context;
 use self::handover::Handover;
 use self::holder::Holder;
+use self::lost_owners::LostOwners;
 use self::owner::Owner;
 use self::resets::Resets;
 use self::schedule::{RESERVATION_POLL_INTERVAL, Schedule};
+use self::spare_copies::SpareCopies;
 pub use self::tables::OwnerTables;
 pub use self::tables::records::{Snapshot, UsageCursor};
 pub use self::transport::LimitSyncCounts;
@@ -72,6 +79,8 @@ pub struct LimitSync {
     owner: Owner,
     tables: OwnerTables,
     handover: Handover,
+    spare_copies: SpareCopies,
+    lost_owners: LostOwners,
     catch_up: CatchUp,
     resets: Resets,
     transport: Transport,
@@ -96,6 +105,8 @@ impl LimitSync {
             owner: Owner::new(local, now, hash_seed),
             tables: OwnerTables::new(local, (now, unix_ms), hash_seed, interval),
             handover: Handover::default(),
+            spare_copies: SpareCopies::default(),
+            lost_owners: LostOwners::default(),
             catch_up: CatchUp::default(),
             resets: Resets::default(),
             transport: Transport::new(local, now),
@@ -139,6 +150,7 @@ impl LimitSync {
         if self.tables.owners().has_zones() && !owners.has_zones() {
             self.catch_up.mark_all_out_of_sync(now);
         }
+        self.lost_owners.record_change(now, self.tables.owners(), &owners);
         self.hand_over_to(now, owners);
         self.catch_up.record_member_change(now, self.tables.owners());
         if !self.tables.has_peers() {
@@ -146,13 +158,30 @@ impl LimitSync {
         }
     }
 
+    /// Sets the peers that have failed, after [`LimitSync::set_members`] has removed them. A key that
+    /// has lost its owner and its backup continues from the usage that this node has seen.
+    pub fn set_failed(&mut self, now: Instant, failed: &BTreeSet<Actor>, levels: &dyn LevelSink) {
+        self.lost_owners.recover_usage(&mut self.tables, now, failed, levels);
+    }
+
     /// Splits this node into its two roles, and the state that they share.
     fn roles<'a>(
         &'a mut self,
         levels: &'a dyn LevelSink,
     ) -> (&'a mut Holder, &'a mut Owner, Context<'a>) {
-        let LimitSync { holder, owner, tables, catch_up, resets, transport, schedule, .. } = self;
-        (holder, owner, Context { tables, transport, catch_up, resets, schedule, levels })
+        let LimitSync {
+            holder,
+            owner,
+            tables,
+            catch_up,
+            resets,
+            lost_owners,
+            transport,
+            schedule,
+            ..
+        } = self;
+        let cx = Context { tables, transport, catch_up, resets, lost_owners, schedule, levels };
+        (holder, owner, cx)
     }
 
     /// Starts handing keys over to new owners, and reports all local usage immediately.
@@ -160,6 +189,7 @@ impl LimitSync {
         let former = self.tables.replace_owners(owners);
         self.owner.record_former_owners(now, &former, self.tables.owners());
         self.handover.start_scan(former, self.tables.limits());
+        self.spare_copies.restart(&mut self.tables);
         self.owner.start_term(now);
         self.schedule_full_report(now);
     }
@@ -221,6 +251,9 @@ impl LimitSync {
                 spare_bytes,
             );
         }
+        // Spare copies have the lowest priority.
+        let left_over = if self.handover.is_done() && !has_more { spare_bytes } else { 0 };
+        self.spare_copies.poll(&mut self.tables, &self.transport.links, now, left_over);
         let (holder, owner, cx) = &mut self.roles(levels);
         holder.check_link_timeouts(cx, owner, now, usage);
         owner.send_delayed_levels(cx, now);

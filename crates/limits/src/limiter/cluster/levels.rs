@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use tidegate_base::common::KeyHash;
 
-use crate::cluster_api::LevelUpdate;
+use crate::cluster_api::{LevelUpdate, SeenUsage};
 use crate::limiter::Limiter;
 use crate::limiter::counts::add;
 use crate::limiter::meter::{BucketState, Meter};
@@ -91,6 +91,21 @@ impl Limiter {
         {
             entry.slot.used = used;
         }
+    }
+
+    /// The usage of `key` according to the levels received, and the admissions since then.
+    pub(crate) fn seen_usage(&self, now: Instant, key: KeyHash) -> Option<SeenUsage> {
+        let (now, key) = (self.ticks(now), TableKey::new(key.0));
+        let location = self.state.table.locate(key);
+        let mut shard = self.state.table.lock(location);
+        let meter = *shard.meter();
+        let Entry { slot, reports } = shard.find(location, key)?;
+        let report = self.build_report(key, slot, reports, &meter, now);
+        Some(SeenUsage {
+            used: meter.tokens_used(slot.used, now),
+            total: report.total as u32,
+            recent: report.recent.min(report.tenure),
+        })
     }
 
     /// Finds `key`, or inserts it at an owner's `level`. Returns `None` if the level is invalid.

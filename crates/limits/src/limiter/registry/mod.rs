@@ -29,7 +29,7 @@ use super::ticks::duration;
 use super::{ClockOrigin, Limiter};
 use crate::cluster_api::{
     ClusterSize, LevelSink, LevelUpdate, LimitCatalog, LimitIdentity, LimitSpec, MovedKeys,
-    NodeUsage, SavedBuckets, TokenOutcome, UsageReport, UsageSource,
+    NodeUsage, SavedBuckets, SeenUsage, TokenOutcome, UsageReport, UsageSource,
 };
 use crate::plan::{Algorithm, LimitScope};
 use tidegate_base::common::{KeyHash, LimitId, Publisher, publish_and_view};
@@ -439,6 +439,20 @@ impl LevelSink for LimiterRegistry {
         if let Some(limiter) = self.shared.current().get(&limit) {
             limiter.apply_owner_silence(now, key, duration);
         }
+    }
+
+    fn seen_usage(&self, now: Instant, (limit, key): (LimitId, KeyHash)) -> Option<SeenUsage> {
+        self.shared.current().get(&limit)?.seen_usage(now, key)
+    }
+
+    fn seen_keys(&self, now: Instant, limit: LimitId) -> Vec<KeyHash> {
+        let mut keys = Vec::new();
+        if let Some(limiter) = self.shared.current().get(&limit) {
+            limiter.save(now, Duration::ZERO, &mut |saved| {
+                keys.extend(saved.used.into_iter().map(|(key, _)| key));
+            });
+        }
+        keys
     }
 
     fn set_cluster_size(&self, now: Instant, size: ClusterSize) {

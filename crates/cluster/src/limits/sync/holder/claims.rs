@@ -313,9 +313,20 @@ impl Holder {
         let round_trip = grantor.map_or(Duration::ZERO, |grantor| cx.transport.links.rtt(grantor));
         let max_wait = if *is_leased { max_leased_wait(round_trip) } else { MAX_WAIT };
         self.claims.replies.extend(claim.expire(now, max_wait).map(|id| (id, OwnerReply::Nobody)));
+        let cached = match claim.report.level {
+            Some(level) => meter.burst() as f32 - level,
+            // A report has no level before the first admission, but a stand-in may also need the
+            // level from a rejection or a warning.
+            None if targets.failover => cx
+                .levels
+                .seen_usage(now, key)
+                .filter(|seen| seen.total == claim.report.total as u32)
+                .map_or(0.0, |seen| seen.used as f32),
+            None => 0.0,
+        };
         let context = RowContext {
             targets,
-            cached: claim.report.level.map_or(0.0, |level| meter.burst() as f32 - level),
+            cached,
             round_trip,
             max_unreported: (grantor == Some(cx.tables.local()))
                 .then(|| (meter.burst() * MAX_UNREPORTED_SHARE) as u16),

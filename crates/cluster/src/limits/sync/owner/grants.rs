@@ -9,6 +9,7 @@ use super::Owner;
 use super::levels::Audience;
 use crate::crdt::CounterReport;
 use crate::limits::LimitedKey;
+use crate::limits::owner_table::KeyCopy;
 use crate::limits::sync::context::Context;
 use crate::wire::usage::{
     ClaimRow, FetchedRow, GrantRow, LimitInfo, MAX_FETCH_KEYS, MAX_RECORD_BYTES, RecordsBuilder,
@@ -48,6 +49,7 @@ impl Owner {
             // reset of the key.
             let is_current = same_window && !cx.is_outdated(from, key.1);
             let cached = if is_current { claim.cached } else { 0.0 };
+            let has_lost_owners = claim.force && !cx.lost_owners.has_full_copy(cx.tables, now, key);
             let force = claim.force || renamed || (trusts_requester && !cx.tables.is_primary(key));
             let recent = if is_current { claim.recent } else { 0 };
             // `unacked` includes refunded admissions, and `recent` does not.
@@ -62,6 +64,9 @@ impl Owner {
             // A stand-in for both owners can first learn of a key from a report. So can an owner that has
             // lost the key, if the sender has used its lease.
             let earlier = f64::from(claim.cached) - f64::from(claim.unacked);
+            if has_lost_owners {
+                self.adopt_seen_usage(cx, now, (key, from), earlier);
+            }
             if claim.forward
                 || (earlier >= 1.0 && self.may_be_lease_report(cx, (key, from), &claim))
             {
@@ -107,6 +112,29 @@ impl Owner {
             _ => now,
         };
         self.debit_admissions(cx, (now, granted_at), meter, (key, node), counts)
+    }
+
+    /// Raises the usage of `key` to the highest level that this node or the requester `node` has
+    /// seen, before this node stands in for both owners. The requester has seen `used` tokens.
+    fn adopt_seen_usage(
+        &self,
+        cx: &mut Context<'_>,
+        now: Instant,
+        (key, node): (LimitedKey, Actor),
+        used: f64,
+    ) {
+        // After a recent claim, a local table has this node's own level. That level includes
+        // reservations, which may have been released since.
+        if self.reservations.has_recent_claim(key, node)
+            || !cx.tables.keeps_seen_usage(key.0, cx.levels)
+        {
+            return;
+        }
+        if !self.reservations.has_recent_claim(key, cx.tables.local()) {
+            cx.tables.merge_seen_usage(now, key, cx.levels);
+        }
+        let used = used - f64::from(self.reservations.reserved(key, None));
+        cx.tables.raise_usage(now, key.0, &KeyCopy { key: key.1, used, totals: Vec::new() });
     }
 
     /// Whether `claim` reports admissions to the key's owner that it has not reserved for `node`.
@@ -168,11 +196,17 @@ impl Owner {
         let Some(reporter) = cx.tables.reporter(now, node) else { return false };
         let report = CounterReport { total: claim.total, tenure: recent, recent: claim.unacked };
         let table = cx.tables.get(key.0);
-        let unseen = table.map_or(0, |table| table.keys.unseen_tokens(key.1, reporter, report));
+        let mut unseen = table.map_or(0, |table| table.keys.unseen_tokens(key.1, reporter, report));
         let table_time = cx.tables.table_time(now);
         if unseen > claim.unacked
+            && let Some(table) = cx.tables.get_mut(key.0)
+        {
+            let gap = (claim.total.wrapping_sub(claim.unacked), unseen - claim.unacked);
+            unseen -= table.keys.attribute_gap(table_time, meter, (key.1, reporter), gap);
+        }
+        if unseen > claim.unacked
             && meter.refills()
-            && let Some(table) = table
+            && let Some(table) = cx.tables.get(key.0)
         {
             // The gap starts at the node's last report, and the refill since then has repaid a part.
             let age = table.keys.report_age(table_time, key.1, reporter);

@@ -13,6 +13,7 @@ use tidegate_limits::limiter::ticks::ticks_of;
 use tidegate_limits::{LevelSink, LimitSpec};
 
 use super::OwnerTables;
+use super::spares::table_capacity;
 use crate::limits::owner_table::{KeyCopy, OwnerTable, TableTime};
 use crate::wire::limits::WireAlgorithm;
 use crate::wire::usage::LimitInfo;
@@ -188,7 +189,8 @@ impl OwnerTables {
         }
         let table = self.tables.get_mut(&limit)?;
         if let Some(spec) = local_spec {
-            table.keys.set_capacity(spec.keys);
+            let members = self.owners.members().len();
+            table.keys.set_capacity(table_capacity(algorithm, spec.keys, members));
             table.configure((limit, &spec), (table_time, self.started_at), &mut self.former);
             return Some(meter);
         }

@@ -1,4 +1,5 @@
-//! The usage of the keys that this node owns or backs up, in one table for each limit.
+//! The usage of the keys that this node owns, backs up or has a spare copy of, in one table for each
+//! limit.
 //!
 //! A limit that this node lacks is counted with the reporter's parameters, so nodes with different
 //! configurations still agree.
@@ -11,6 +12,8 @@ mod moves;
 mod plans;
 pub(super) mod records;
 mod resizes;
+mod seen_usage;
+pub(super) mod spares;
 mod tiers;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -198,6 +201,10 @@ impl OwnerTables {
 
     /// Queues a copy of the key's usage for its owners, other than this node and `except`.
     pub(super) fn forward_to_owners(&mut self, key: LimitedKey, except: Option<Actor>) {
+        // The spare copies may lack the same usage.
+        if let Some(table) = self.tables.get_mut(&key.0) {
+            table.keys.mark_uncopied(key.1);
+        }
         let plans = self.plan_tiers(key.0);
         let owners = self.owners.for_key(key.0, key.1).into_iter().flat_map(|owners| owners.iter());
         for owner in owners.filter(|owner| *owner != self.local && Some(*owner) != except) {

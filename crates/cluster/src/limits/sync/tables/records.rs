@@ -147,19 +147,35 @@ impl OwnerTables {
         forward_from: Option<Actor>,
         levels: &dyn LevelSink,
     ) {
-        let Some((limit, meter)) = self.ensure_table_from_info(now, &records.limit, levels) else {
+        let Some((limit, meter, copies)) = self.unpack_records(now, records, levels) else {
             return;
         };
+        for copy in copies {
+            if self.merge_copy(now, (limit, &meter), &copy, levels) && forward_from.is_some() {
+                self.forward_to_owners((limit, copy.key), forward_from);
+            }
+        }
+    }
+
+    /// Returns the table and the valid copies of `records`, or `None` if they cannot be merged now.
+    pub(super) fn unpack_records(
+        &mut self,
+        now: Instant,
+        records: &UsageRecords,
+        levels: &dyn LevelSink,
+    ) -> Option<(LimitId, Meter, Vec<KeyCopy>)> {
+        let (limit, meter) = self.ensure_table_from_info(now, &records.limit, levels)?;
         let window_left = Duration::from_millis(records.limit.window_left_ms);
         // While nodes reload one after another, their windows can have different lengths.
         let sender = records.limit.algorithm.to_algorithm().map(|sender| Meter::new(sender, 0));
         let is_comparable = sender.is_none_or(|sender| sender.period() == meter.period());
         if is_comparable && !meter.same_window(self.table_time(now).ticks, window_left) {
             self.defer_copy(now, limit, records);
-            return;
+            return None;
         }
         let reporters: Vec<_> =
             records.actors.iter().map(|actor| self.reporters.get_or_assign(now, *actor)).collect();
+        let mut copies = Vec::with_capacity(records.rows.len());
         for row in records.rows.iter().filter(|row| row.used.is_finite()) {
             let totals =
                 row.exact_totals().filter(|(.., share)| share.is_finite() && *share >= 0.0);
@@ -167,11 +183,9 @@ impl OwnerTables {
                 Some(((*reporters.get(usize::from(index))?)?, total, share))
             });
             let key = KeyHash::from_be_bytes(row.key);
-            let copy = KeyCopy { key, used: row.exact_used(), totals: totals.collect() };
-            if self.merge_copy(now, (limit, &meter), &copy, levels) && forward_from.is_some() {
-                self.forward_to_owners((limit, key), forward_from);
-            }
+            copies.push(KeyCopy { key, used: row.exact_used(), totals: totals.collect() });
         }
+        Some((limit, meter, copies))
     }
 
     /// Merges one key into its owner table and the local table. Returns whether its usage grew.

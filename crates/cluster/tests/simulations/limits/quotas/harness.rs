@@ -492,6 +492,16 @@ impl Harness {
         self.delayed_request(node, client)(self);
     }
 
+    /// Refunds a request of `client` that `node` has admitted `age` ago.
+    pub(super) fn refund(&mut self, node: usize, client: Client, age: Duration) {
+        let (now, limits) = (self.fabric.now, self.nodes[node].routes[client.0]);
+        let keys = limits.keys(IpAddr::V4(client.1.into()).into(), |_| None);
+        limits.refund(&keys, Default::default(), now - age, now);
+        self.fabric.wake_if_urgent(node);
+        let counters = self.reference.get_mut(&client).expect("an admitted request");
+        counters.iter_mut().for_each(|(used, _)| *used -= 1.0);
+    }
+
     /// Advances the simulation by one step, and passes the owners' replies to their requests.
     pub(super) fn step(&mut self) {
         let now = self.fabric.now;

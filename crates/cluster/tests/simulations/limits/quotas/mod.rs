@@ -4,11 +4,13 @@
 mod changes;
 mod clocks;
 mod costs;
+mod cut_off;
 mod delays;
 mod full_load;
 mod harness;
 mod headers;
 mod leases;
+mod lost_owners;
 mod many_limits;
 mod mass_failure;
 mod messages;
