@@ -9,7 +9,11 @@ const DATA_PREFIX: &[u8] = b"data:";
 /// The scanning state of an event stream. It buffers neither events nor lines.
 #[derive(Debug)]
 pub struct EventScanner {
-    json: JsonScanner,
+    /// `None` if the events are only counted.
+    json: Option<JsonScanner>,
+    /// The number of complete events with data.
+    count: u32,
+    has_data: bool,
     line: Line,
     /// The last byte was a CR, so an LF belongs to the same line ending.
     follows_cr: bool,
@@ -29,7 +33,17 @@ enum Line {
 impl EventScanner {
     /// Creates a scanner for the value at `path` in the data of each event.
     pub fn new(path: Arc<[String]>) -> Self {
-        EventScanner { json: JsonScanner::new(path), line: Line::First, follows_cr: false }
+        EventScanner { json: Some(JsonScanner::new(path)), ..EventScanner::counting() }
+    }
+
+    /// Creates a scanner that only counts the events.
+    pub(super) fn counting() -> Self {
+        EventScanner { json: None, count: 0, has_data: false, line: Line::First, follows_cr: false }
+    }
+
+    /// The number of complete events with data. Comments, which keep a connection alive, have none.
+    pub(super) fn count(&self) -> u32 {
+        self.count
     }
 
     /// Scans the next bytes, and returns the last cost so far.
@@ -48,22 +62,32 @@ impl EventScanner {
                 (_, Line::Data | Line::Ignored) => {
                     let end = data.iter().position(|byte| matches!(byte, b'\r' | b'\n'));
                     consumed = end.unwrap_or(data.len());
-                    if self.line == Line::Data {
-                        self.json.scan(&data[..consumed]);
+                    if let (Line::Data, Some(json)) = (self.line, &mut self.json) {
+                        json.scan(&data[..consumed]);
                     }
                 }
             }
             data = &data[consumed..];
         }
-        self.json.cost()
+        self.json.as_ref().map_or(Cost::Missing, JsonScanner::cost)
     }
 
     /// Handles a line ending. An empty line ends the event, and the data lines of one event are
     /// joined by newlines.
     fn end_line(&mut self) {
         match std::mem::replace(&mut self.line, Line::Prefix(0)) {
-            Line::Prefix(0) => self.json.end_document(),
-            Line::Data => _ = self.json.scan(b"\n"),
+            Line::Prefix(0) => {
+                self.count = self.count.saturating_add(std::mem::take(&mut self.has_data).into());
+                if let Some(json) = &mut self.json {
+                    json.end_document();
+                }
+            }
+            Line::Data => {
+                self.has_data = true;
+                if let Some(json) = &mut self.json {
+                    json.scan(b"\n");
+                }
+            }
             _ => {}
         }
     }

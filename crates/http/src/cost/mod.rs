@@ -12,6 +12,10 @@ pub use json::{JsonScanner, MAX_NAME_LEN};
 
 use crate::message::Field;
 
+const EVENT_STREAM: &str = "text/event-stream";
+/// The media types of streams with one JSON document per line.
+const JSON_LINES: [&str; 3] = ["application/x-ndjson", "application/ndjson", "application/jsonl"];
+
 /// The cost found in a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cost {
@@ -76,14 +80,10 @@ pub enum BodyScanner {
 impl BodyScanner {
     /// Creates the scanner for a response with these headers, or `None` if the body is compressed.
     pub fn new(headers: &[Field<'_>], path: Arc<[String]>) -> Option<Self> {
-        let is_compressed = list_items(headers, "content-encoding")
-            .any(|encoding| !encoding.eq_ignore_ascii_case(b"identity"));
-        if is_compressed {
+        if is_compressed(headers) {
             return None;
         }
-        let is_event_stream = list_items(headers, "content-type")
-            .any(|media_type| media_type.eq_ignore_ascii_case(b"text/event-stream"));
-        if is_event_stream {
+        if has_media_type(headers, EVENT_STREAM) {
             Some(BodyScanner::Events(EventScanner::new(path)))
         } else {
             Some(BodyScanner::Json(JsonScanner::new(path)))
@@ -99,9 +99,60 @@ impl BodyScanner {
     }
 }
 
+/// Counts the events of a streamed response, which stand in for a cost that it does not report.
+#[derive(Debug)]
+pub enum EventCounter {
+    /// Server-sent events.
+    Events(Box<EventScanner>),
+    /// The complete lines of NDJSON so far.
+    Lines(u32),
+}
+
+impl EventCounter {
+    /// Creates the counter for a response with these headers, if it is an uncompressed stream.
+    pub fn new(headers: &[Field<'_>]) -> Option<Self> {
+        if is_compressed(headers) {
+            return None;
+        }
+        if has_media_type(headers, EVENT_STREAM) {
+            return Some(EventCounter::Events(Box::new(EventScanner::counting())));
+        }
+        let has_lines = JSON_LINES.iter().any(|name| has_media_type(headers, name));
+        has_lines.then_some(EventCounter::Lines(0))
+    }
+
+    /// Scans the next part of the body.
+    pub fn scan(&mut self, data: &[u8]) {
+        match self {
+            EventCounter::Events(scanner) => _ = scanner.scan(data),
+            EventCounter::Lines(count) => {
+                let lines = data.split(|byte| *byte == b'\n').skip(1).count();
+                *count = count.saturating_add(lines.try_into().unwrap_or(u32::MAX));
+            }
+        }
+    }
+
+    /// The number of complete events so far.
+    pub fn count(&self) -> u32 {
+        match self {
+            EventCounter::Events(scanner) => scanner.count(),
+            EventCounter::Lines(count) => *count,
+        }
+    }
+}
+
 /// Whether the `Trailer` header announces a trailer called `name`.
 pub fn announces_trailer(headers: &[Field<'_>], name: &str) -> bool {
     list_items(headers, "trailer").any(|item| item.eq_ignore_ascii_case(name.as_bytes()))
+}
+
+fn is_compressed(headers: &[Field<'_>]) -> bool {
+    list_items(headers, "content-encoding")
+        .any(|encoding| !encoding.eq_ignore_ascii_case(b"identity"))
+}
+
+fn has_media_type(headers: &[Field<'_>], name: &str) -> bool {
+    list_items(headers, "content-type").any(|item| item.eq_ignore_ascii_case(name.as_bytes()))
 }
 
 /// The items and parameters of the headers called `name`.

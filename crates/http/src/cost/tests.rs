@@ -56,6 +56,28 @@ fn last_value_of_an_event_stream_counts() {
 }
 
 #[test]
+fn only_complete_events_with_data_are_counted() {
+    for (content_type, body, expected) in [
+        (
+            "text/event-stream",
+            "data: a\ndata: b\n\n\n: ping\n\nid: 1\ndata:\r\n\r\ndata: c",
+            Some(2),
+        ),
+        ("application/x-ndjson", "{}\n{}\r\n{", Some(2)),
+        ("application/json", "{\n}\n", None),
+    ] {
+        for size in [1, 3, usize::MAX] {
+            let headers = [Field { name: "Content-Type", value: content_type.as_bytes() }];
+            let count = EventCounter::new(&headers).map(|mut counter| {
+                body.as_bytes().chunks(size).for_each(|part| counter.scan(part));
+                counter.count()
+            });
+            assert_eq!(count, expected, "{body}");
+        }
+    }
+}
+
+#[test]
 fn repeated_headers_must_agree() {
     let cost = |values: &[&str]| {
         let fields = values.iter().map(|value| Field { name: "x-cost", value: value.as_bytes() });

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidegate_base::common::time;
-use tidegate_http::cost::{BodyScanner, Cost, announces_trailer, optional_name};
+use tidegate_http::cost::{BodyScanner, Cost, EventCounter, announces_trailer, optional_name};
 use tidegate_http::grpc::GrpcStatus;
 use tidegate_http::message::body::Frame;
 use tidegate_http::message::{Field, ResponseHead};
@@ -23,6 +23,8 @@ pub(super) struct Charge {
     tokens: u32,
     /// For each JSON path, the scanners of its alternatives.
     scanners: Vec<Vec<BodyScanner>>,
+    /// Set for a successful stream whose head has no valid cost.
+    events: Option<EventCounter>,
     /// The status is 4xx, 5xx or a gRPC rejection, so the request is free unless it reports a cost.
     is_error: bool,
     has_body_data: bool,
@@ -38,6 +40,7 @@ impl Charge {
             tokens: reservation.reserved(),
             reservation: Some(reservation),
             scanners: Vec::new(),
+            events: None,
             is_error: false,
             has_body_data: false,
             cost: Cost::Missing,
@@ -74,7 +77,10 @@ impl Charge {
                 body != BodyKind::Empty && !self.scanners.is_empty()
             }
         };
-        if !needs_body {
+        if body != BodyKind::Empty && !self.is_error && !matches!(self.cost, Cost::Tokens(_)) {
+            self.events = EventCounter::new(head.fields);
+        }
+        if !needs_body && self.events.is_none() {
             self.complete();
         }
     }
@@ -91,6 +97,9 @@ impl Charge {
         self.cost = costs.reduce(Cost::plus).unwrap_or(self.cost);
         if let (CostSource::Header(name), Some(trailers)) = (&self.plan.source, frame.trailers) {
             self.cost = Cost::from_fields(trailers.iter(), name).or(self.cost);
+        }
+        if let Some(events) = &mut self.events {
+            events.scan(frame.data);
         }
         self.has_body_data |= !frame.data.is_empty();
         // A client can provoke an error after it has received results, which must not be free.
@@ -116,15 +125,21 @@ impl Charge {
     }
 
     /// Settles an incomplete response. A cost so far may be a running total, so a client that has
-    /// abandoned the response pays at least its reservation.
+    /// abandoned the response pays at least the estimate.
     pub(super) fn interrupt(&mut self, is_abandoned: bool) {
         let tokens = match self.cost {
-            Cost::Tokens(tokens) if is_abandoned => tokens.max(self.tokens),
+            Cost::Tokens(tokens) if is_abandoned => tokens.max(self.estimate()),
             Cost::Tokens(tokens) => tokens,
             Cost::Missing if self.is_error => return self.refund(),
-            Cost::Missing | Cost::Invalid => self.tokens,
+            Cost::Missing | Cost::Invalid => self.estimate(),
         };
         self.settle(ChargeResult::Incomplete, tokens);
+    }
+
+    /// The charge in place of a reported cost: the reserved tokens, or one token for each event of
+    /// a longer stream. The client often decides whether a stream reports its cost.
+    fn estimate(&self) -> u32 {
+        self.tokens.max(self.events.as_ref().map_or(0, EventCounter::count))
     }
 
     fn header_cost(&self, head: &ResponseHead<'_>) -> Cost {
@@ -134,14 +149,14 @@ impl Charge {
         }
     }
 
-    /// Charges the cost that the response reported. Without a valid cost, the reserved tokens are
+    /// Charges the cost that the response reported. Without a valid cost, the estimate is
     /// charged, except that an error response without any cost is free.
     fn complete(&mut self) {
         match self.cost {
             Cost::Tokens(tokens) => self.settle(ChargeResult::Reported, tokens),
             Cost::Missing if self.is_error => self.refund(),
-            Cost::Missing => self.settle(ChargeResult::Missing, self.tokens),
-            Cost::Invalid => self.settle(ChargeResult::Invalid, self.tokens),
+            Cost::Missing => self.settle(ChargeResult::Missing, self.estimate()),
+            Cost::Invalid => self.settle(ChargeResult::Invalid, self.estimate()),
         }
     }
 
@@ -150,6 +165,7 @@ impl Charge {
     fn settle(&mut self, result: ChargeResult, tokens: u32) {
         let Some(reservation) = self.reservation.take() else { return };
         (self.tokens, self.scanners) = (tokens.min(MAX_CHARGE), Vec::new());
+        self.events = None;
         reservation.limit().charge_counters().record(result, self.tokens.into());
         reservation.settle(self.tokens.into(), time::now());
     }

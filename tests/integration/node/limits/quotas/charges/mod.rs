@@ -136,6 +136,33 @@ async fn error_responses_are_refunded_unless_they_report_a_cost() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn stream_without_a_cost_pays_for_its_events() {
+    let backend = http_backend(|head| {
+        let events = |count| "data: {}\n\n: ping\n\n".repeat(count);
+        let stream =
+            |body: String| response("", &body).replace("application/json", "text/event-stream");
+        match path(head) {
+            "/short" => stream(events(3)),
+            "/long" => stream(events(40)),
+            "/lines" => response("", &"{}\n".repeat(20)).replace("/json", "/x-ndjson"),
+            "/error" => stream(events(40)).replace("200 OK", "500 Error"),
+            _ => stream(format!("{}data: {}\n\n", events(40), usage(2)))
+                .replace("200 OK", "200 OK\r\nX-Cost: 2"),
+        }
+    })
+    .await;
+    for source in [JSON, HEADER] {
+        let node = start(&metered_rule(&backend, source, "")).await;
+        for (target, total) in
+            [("/short", 10), ("/long", 50), ("/lines", 70), ("/error", 70), ("/reported", 72)]
+        {
+            send(&node, target, KEY).await;
+            assert_eq!(used(&node).await, total, "{source} {target}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn last_values_of_all_json_paths_are_summed() {
     let backend = http_backend(|head| match path(head) {
         "/first" => response("", r#"{"cost":30}"#),
