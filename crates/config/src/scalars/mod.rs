@@ -16,7 +16,7 @@ pub(crate) use self::address::{BackendAddress, BackendName, SrvName};
 pub(crate) use self::escape::unescape;
 pub(crate) use self::http::{RetryCause, RetryMethod, Statuses};
 pub(crate) use self::size::Size;
-pub(crate) use self::time::{Timestamp, Window, duration_within, format_window};
+pub(crate) use self::time::{Timestamp, Window, WindowUnit, duration_within, format_window};
 use crate::error::Problem;
 
 /// A value that is written as text.

@@ -68,14 +68,24 @@ fn hint(error: &DurationError, range: RangeInclusive<Duration>) -> String {
 
 /// The window of a rate limit: a duration, or [`CALENDAR_MONTH`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Window(pub(crate) Duration);
+pub(crate) struct Window(pub(crate) Duration, pub(crate) WindowUnit);
+
+/// How the length of a window was written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WindowUnit {
+    Exact,
+    /// In months of 30.44 days.
+    AverageMonths,
+}
 
 impl ConfigScalar for Window {
     fn parse(text: &str) -> Result<Self, Problem> {
         if matches_keyword(text, "calendar_month") {
-            return Ok(Window(CALENDAR_MONTH));
+            return Ok(Window(CALENDAR_MONTH, WindowUnit::Exact));
         }
-        <Duration as ConfigScalar>::parse(text).map(Window)
+        let has_months = text.to_ascii_lowercase().contains("month");
+        let unit = if has_months { WindowUnit::AverageMonths } else { WindowUnit::Exact };
+        <Duration as ConfigScalar>::parse(text).map(|length| Window(length, unit))
     }
 
     fn canonical(&self) -> String {

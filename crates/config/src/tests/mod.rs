@@ -367,7 +367,10 @@ fn connection_and_bandwidth_limits_default_to_node_scope() {
     let short = "rules: [{ listen: \"0.0.0.0:80\", backends: [\"10.0.0.1:80\"], backend_connection_limit: 100 }]\ncluster: {}";
     assert_eq!(load_valid(short).plan.rules[0].pool.shared_caps, None);
     let unnamed = "rules: [{ listen: \"10.0.0.1:80\", backends: [\"a:1\"], connection_limit: { total: 5, scope: cluster } }]\ncluster: {}";
-    assert_eq!(load_valid(unnamed).warnings[0].field, "rules[0]");
+    let errors = load_invalid(unnamed).to_string();
+    assert!(errors.contains("the same `name:` on every node"), "{errors}");
+    load_valid(&unnamed.replace("listen:", "name: '10.0.0.1:80', listen:"));
+    load_valid(&format!("{unnamed}\nfloating_ips: [{{ address: 10.0.0.1 }}]"));
 }
 
 #[test]
@@ -394,7 +397,7 @@ fn warns_about_likely_mistakes() {
         "rules: [{ listen: \"0.0.0.0:80\", backends: [{ address: \"a:1\", weight: 0 }] }]";
     assert_eq!(load_valid(zero_weight).warnings[0].field, "rules[0].backends");
     let unnamed = "rules: [{ listen: \"10.0.0.1:80\", backends: [\"a:1\"], rate_limit: { requests_per_second: 5 } }]\ncluster: {}";
-    assert_eq!(load_valid(unnamed).warnings[0].field, "rules[0]");
+    assert!(load_valid(unnamed).warnings.iter().all(|warning| warning.field != "rules[0]"));
     assert_eq!(&*load_valid(unnamed).plan.rules[0].name.0, "10.0.0.1:80");
 }
 

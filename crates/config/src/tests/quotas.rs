@@ -157,11 +157,20 @@ fn other_spellings_of_a_month_suggest_calendar_month() {
     let config = |window: &str| {
         http_rule(&format!("rate_limit: {{ type: fixed_window, limit: 5, window: {window} }}"))
     };
-    let average = load_valid(&config("1month"));
-    assert!(format!("{:?}", average.warnings).contains("write `calendar_month`"));
-    assert_eq!(average.plan.digest, load_valid(&config("2630016s")).plan.digest);
+    assert!(load_invalid(&config("1month")).to_string().contains("`2630016s` keeps"));
+    let average = load_valid(&config("2630016s"));
     assert_ne!(average.plan.digest, load_valid(&config("calendar_month")).plan.digest);
-    for window in ["month", "Monthly", "calendar month"] {
+    for window in ["1month", "3months", "month", "Monthly", "calendar month"] {
         assert!(load_invalid(&config(window)).to_string().contains("write `calendar_month`"));
     }
+}
+
+#[test]
+fn ninth_limit_of_a_rule_is_rejected() {
+    let config = |count: u32| {
+        let limits = (1..=count).map(|minutes| format!("{{ limit: 5, window: {minutes}m }}"));
+        http_rule(&format!("rate_limit: [{}]", Vec::from_iter(limits).join(", ")))
+    };
+    load_valid(&config(8));
+    assert!(load_invalid(&config(9)).to_string().contains("keep at most 8"));
 }

@@ -58,16 +58,6 @@ pub(super) fn plans<'f>(
         if !port_budget.admit(rule, &path, diagnostics) {
             continue;
         }
-        if clustered
-            && rule.name.is_none()
-            && (rule.rate_limit.iter().chain(rule.shared_limits.values()).any(Option::is_some)
-                || has_cluster_wide_limit(rule))
-            && rule.listen.iter().flatten().any(|listen| !listen.0.first().ip().is_unspecified())
-        {
-            let message = "the rule has a cluster-wide limit but no name; nodes match limits by \
-                        rule name, which defaults to the listen address";
-            diagnostics.warn(&path, message, "give the rule the same `name:` on every node");
-        }
         let context = RuleContext {
             rule,
             rule_path: &path,
@@ -77,6 +67,7 @@ pub(super) fn plans<'f>(
             clustered,
         };
         let (spec, routes) = plan(rule, &file_context, context, diagnostics);
+        limits::unnamed_rules::check(&spec, file, context, diagnostics);
         plans.push((i, spec));
         routes_by_rule.insert(i, routes);
     }
@@ -100,13 +91,6 @@ pub(super) fn route_locations(
         }
     }
     locations
-}
-
-/// Whether a connection or bandwidth limit of the rule has `scope: cluster`.
-fn has_cluster_wide_limit(rule: &file::Rule) -> bool {
-    let backends = rule.backend_connection_limit.as_ref().and_then(|limit| limit.scope);
-    let bandwidth = rule.bandwidth_limit.as_ref().and_then(|limit| limit.scope);
-    [rule.connection_limit.scope, backends, bandwidth].contains(&Some(file::Scope::Cluster))
 }
 
 /// The explicit name, or else the address of the first listener. A UDP rule's address has a suffix,

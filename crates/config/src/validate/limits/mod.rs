@@ -4,6 +4,7 @@ mod charge;
 pub(super) mod plans;
 pub(super) mod quotas;
 mod rates;
+pub(super) mod unnamed_rules;
 mod windows;
 
 use std::num::{NonZeroU32, NonZeroU64};

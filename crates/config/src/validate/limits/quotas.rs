@@ -10,7 +10,7 @@ use tidegate_proxy::plan::http_plan::{QuotaSettings, SharedLimit};
 
 use super::plans::override_syntax;
 use super::rates;
-use super::windows::check_window;
+use super::windows::{check_file, check_window};
 use crate::error::{Problem, quote};
 use crate::file::{self, Items, LimitKey, RateLimit};
 use crate::referenced_files::overrides::{self, OverrideReader};
@@ -24,6 +24,12 @@ pub(in crate::validate) fn for_rule(
     context: RuleContext<'_>,
     diagnostics: &mut Diagnostics<'_>,
 ) -> QuotaSettings {
+    let count = context.rule.rate_limit.iter().flatten().count();
+    if count > MAX_REQUEST_LIMITS {
+        let message = format!("{count} rate limits apply to one request");
+        let hint = format!("keep at most {MAX_REQUEST_LIMITS}");
+        diagnostics.unsafe_setting(&context.field("rate_limit"), message, hint);
+    }
     let overrides = list_overrides(&context.rule.rate_limit, context, diagnostics);
     QuotaSettings { overrides, ..QuotaSettings::default() }
 }
@@ -252,7 +258,10 @@ fn limit_overrides(
     let path = diagnostics.resolve_path(path);
     diagnostics.cache.fingerprints.record(&path);
     let problems = match overrides::with_file(&plan, &path) {
-        Ok(plan) => return Some(Arc::new(plan)),
+        Ok(plan) => {
+            check_file(&plan, &format!("{field}.overrides_file"), diagnostics);
+            return Some(Arc::new(plan));
+        }
         Err(problems) => problems,
     };
     for Problem { message, hint } in problems {

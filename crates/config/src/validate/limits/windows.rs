@@ -1,29 +1,49 @@
-//! The warning about a window that looks like a calendar month but is not one.
+//! Rejects windows that look like calendar months but are not.
 
 use std::time::Duration;
 
+use tidegate_limits::Algorithm;
+use tidegate_limits::request_limits::OverridePlan;
+
 use crate::file::{LimitKind, RateLimit, Scalar};
-use crate::scalars::Window;
+use crate::scalars::{Window, WindowUnit};
 use crate::validate::Diagnostics;
 
 /// The duration that `1month` stands for.
 const AVERAGE_MONTH: Duration = Duration::from_secs(2_630_016);
+const MESSAGE: &str =
+    "`1month` is 30.44 days, so the quota does not reset on the first of the month";
 
-/// Warns if the `window` under `field` is `1month`. It belongs to `limit`, a plan or an override.
+/// Rejects a `window` under `field` that is written in months. It belongs to `limit`, a plan or an
+/// override.
 pub(super) fn check_window(
     window: Option<&Scalar<Window>>,
     limit: &RateLimit,
     field: &str,
     diagnostics: &mut Diagnostics<'_>,
 ) {
-    if window.is_none_or(|window| window.0 != Window(AVERAGE_MONTH)) {
+    let Some(Window(length, WindowUnit::AverageMonths)) = window.map(|window| window.0) else {
         return;
-    }
-    let message = "`1month` is 30.44 days, so the quota does not reset on the first of the month";
-    let hint = if limit.kind == Some(LimitKind::FixedWindow) {
-        "write `calendar_month`, or `30d` for a constant length"
-    } else {
-        "write `calendar_month` with `type: fixed_window`, or `30d` for a constant length"
     };
-    diagnostics.warn(&format!("{field}.window"), message, hint);
+    let (days, seconds) = (length.as_secs() / 86_400, length.as_secs());
+    let is_fixed = limit.kind == Some(LimitKind::FixedWindow);
+    let calendar = if is_fixed { "" } else { " with `type: fixed_window`" };
+    let hint = format!(
+        "write `calendar_month`{calendar}, or `{days}d` for a constant length; `{seconds}s` keeps \
+         the current window and its usage"
+    );
+    diagnostics.unsafe_setting(&format!("{field}.window"), MESSAGE, hint);
+}
+
+/// Rejects the overrides file at `field` if it gives a key its own fixed window of `1month`.
+pub(super) fn check_file(plan: &OverridePlan, field: &str, diagnostics: &mut Diagnostics<'_>) {
+    let mut quotas = plan.from_file.iter().filter_map(|entry| entry.quota.as_ref());
+    let has_month = quotas.any(|quota| {
+        matches!(quota.algorithm, Algorithm::FixedWindow { window, .. } if window == AVERAGE_MONTH)
+    });
+    if has_month && plan.syntax.window != AVERAGE_MONTH {
+        let hint =
+            "write `window=calendar_month` in the file, or `window=30d` for a constant length";
+        diagnostics.unsafe_setting(field, MESSAGE, hint);
+    }
 }
