@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::limiter::meter::Meter;
 use super::plan::{Algorithm, Quota};
+use super::usage_ids::UsageIds;
 use super::{LeaseAck, LeaseGrant, LeaseSizes};
 use tidegate_base::common::{KeyHash, LimitId};
 #[doc(inline)]
@@ -190,6 +191,11 @@ pub trait LevelSink: Send + Sync {
         Vec::new()
     }
 
+    /// The salt and the list IDs, which are saved together with the usage. The salt's weight is current.
+    fn weighed_usage_ids(&self) -> Option<UsageIds> {
+        None
+    }
+
     /// Sets the limits of the previous process, which this process continues as a reload would.
     /// Call it before [`LevelSink::restore_buckets`].
     fn restore_identities(&self, _saved: Vec<LimitIdentity>) {}
@@ -365,6 +371,13 @@ pub struct LimitIdentity {
     pub(super) counter: u64,
     /// A hash of the algorithm and its parameters.
     pub(super) algorithm: u64,
+}
+
+impl LimitIdentity {
+    /// The ID of the limit's list.
+    pub fn list(&self) -> LimitId {
+        self.list
+    }
 }
 
 /// Buckets from the local table of one limit.

@@ -27,6 +27,7 @@ mod retry_budget;
 #[cfg(test)]
 mod test_support;
 mod turnover;
+pub mod usage_ids;
 mod wakeup;
 
 pub use access::Access;

@@ -13,6 +13,7 @@ use serde::Serialize;
 use tidegate_base::common::id::stable_hash;
 use tidegate_base::common::{Actor, BootId, KeyHash, LimitId, NodeId};
 use tidegate_limits::cluster_api::{LevelSink, LimitIdentity, SavedBuckets};
+use tidegate_limits::usage_ids::{ListId, Salt, UsageIds};
 
 use crate::wire::encoding::{decode, encode};
 use crate::wire::limits::WireAlgorithm;
@@ -30,6 +31,10 @@ const UNREPORTED: u8 = 5;
 const PLAN: u8 = 6;
 /// Like [`PLAN`], for a plan whose owner table needs no usage from the other plans.
 const COMPLETE_PLAN: u8 = 7;
+/// The table number of the block with the salt of all keys.
+const SALT: u8 = 16;
+/// The table number of a block with the ID of one list of limits.
+const LIST: u8 = 17;
 /// Rows in a block of local buckets. This keeps a block below the decoder's memory limit.
 const LOCAL_ROWS_PER_BLOCK: usize = 128;
 
@@ -62,6 +67,19 @@ pub(super) struct Metadata {
     pub(super) plans: Vec<LimitId>,
     pub(super) complete_plans: Vec<LimitId>,
     unreported: Vec<UsageRecords>,
+    salt: Option<Salt>,
+    lists: Vec<ListId>,
+}
+
+/// The part of a usage file that a node needs before it builds its limiters.
+#[derive(Debug)]
+pub struct SavedIds {
+    /// `None` in a file of 0.7.0 or earlier.
+    pub ids: Option<UsageIds>,
+    /// The HTTP limits.
+    pub identities: Vec<LimitIdentity>,
+    /// Whether the file has an owner table, which a standalone node never saves.
+    pub has_owner_table: bool,
 }
 
 impl Metadata {
@@ -99,6 +117,10 @@ impl UsageFile {
     /// even if its configuration gives them other IDs. Also lists their plans, so that the next
     /// process can recognize new plans.
     pub fn push_identities(&mut self, unix_ms: u64, levels: &dyn LevelSink) {
+        if let Some(ids) = levels.weighed_usage_ids() {
+            self.push_block(SALT, unix_ms, &ids.salt);
+            ids.lists.iter().for_each(|list| self.push_block(LIST, unix_ms, list));
+        }
         for identity in levels.identities() {
             self.push_block(IDENTITY, unix_ms, &identity);
         }
@@ -188,6 +210,18 @@ pub fn read(
     read_with_metadata(bytes, unix_ms, restore).map(drop)
 }
 
+/// Reads the IDs under which the file's usage was counted.
+///
+/// # Errors
+/// The file is damaged or has another format.
+pub fn read_ids(bytes: &[u8]) -> Result<SavedIds, UsageFileError> {
+    let mut has_owner_table = false;
+    let Metadata { salt, lists, identities, .. } =
+        read_with_metadata(bytes, 0, |table, _| has_owner_table |= table == Table::Owned)?;
+    let ids = salt.map(|salt| UsageIds { salt, lists: lists.into(), ..UsageIds::default() });
+    Ok(SavedIds { ids, identities, has_owner_table })
+}
+
 /// Merges all blocks into the local tables of `levels`.
 ///
 /// # Errors
@@ -235,6 +269,10 @@ pub(super) fn read_with_metadata(
         let elapsed = Duration::from_millis(unix_ms.saturating_sub(u64::from_be_bytes(*saved_ms)));
         if *table == IDENTITY {
             metadata.identities.push(decode(body).map_err(|_| Corrupt)?);
+        } else if *table == SALT {
+            metadata.salt = Some(decode(body).map_err(|_| Corrupt)?);
+        } else if *table == LIST {
+            metadata.lists.push(decode(body).map_err(|_| Corrupt)?);
         } else if *table == PLAN {
             metadata.plans.push(LimitId(decode(body).map_err(|_| Corrupt)?));
         } else if *table == COMPLETE_PLAN {

@@ -161,7 +161,11 @@ pub fn write(path: &Path, mut file: UsageFile, usage: &dyn UsageSource) -> io::R
     whole_file::replace_by(&temp_path, path, &file.finish(), Access::PRIVATE)
 }
 
-fn read(path: &Path) -> io::Result<Vec<u8>> {
+/// Returns the content of the usage file at `path`.
+///
+/// # Errors
+/// The file is missing, unreadable or too large.
+pub fn read(path: &Path) -> io::Result<Vec<u8>> {
     let mut file = file::open(path)?;
     if file.metadata()?.len() > MAX_FILE_SIZE {
         return Err(io::Error::other("the file is larger than 2 GiB"));

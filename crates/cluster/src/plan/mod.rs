@@ -148,7 +148,12 @@ impl ClusterPlan {
     /// from the label in a cluster that began without keys.
     pub fn client_salt(&self) -> u64 {
         let from_keys = self.keys.as_ref().and_then(|keys| keys.keyring.client_salt());
-        from_keys.unwrap_or_else(|| stable_hash(0, self.label.as_bytes()))
+        from_keys.unwrap_or_else(|| self.plaintext_salt())
+    }
+
+    /// The [`ClusterPlan::client_salt`] of a node that has this label and no keys.
+    pub fn plaintext_salt(&self) -> u64 {
+        stable_hash(0, self.label.as_bytes())
     }
 
     /// The presumed push/pull address of a non-member with the gossip address `peer`. Only members

@@ -133,6 +133,8 @@ pub struct Limiter {
     lease_digest: AtomicU64,
     /// Set for the limits of HTTP rules and routes.
     alternate_ids: OnceLock<AlternateIds>,
+    /// Set for the limit of a TCP or UDP rule: the ID that follows from the rule's current name.
+    rule_id: Option<LimitId>,
     queue: Queue,
     /// Whether some keys count the failed logins of an address.
     counts_logins: bool,
@@ -358,6 +360,7 @@ impl Limiter {
             exact: OnceLock::new(),
             lease_digest: AtomicU64::new(0),
             alternate_ids: OnceLock::new(),
+            rule_id: None,
             queue: Queue::new(queue_size),
             counts_logins: false,
             advertises_quota: false,
@@ -529,7 +532,19 @@ impl Limiter {
     /// The ID that the configuration gave this limit, which depends on its position in a list.
     #[doc(hidden)]
     pub fn configured_id(&self) -> LimitId {
-        self.alternate_ids().map_or(self.plan.id, |ids| ids.positional)
+        self.alternate_ids().map(|ids| ids.positional).or(self.rule_id).unwrap_or(self.plan.id)
+    }
+
+    /// Sets the [`Limiter::configured_id`] of a limit that is not part of a list.
+    #[doc(hidden)]
+    pub fn configured_as(self, id: LimitId) -> Self {
+        Limiter { rule_id: Some(id), ..self }
+    }
+
+    /// The salt with which this limiter hashes keys.
+    #[doc(hidden)]
+    pub fn salt(&self) -> u64 {
+        self.salt
     }
 
     /// The other IDs by which peers may know this limit. Only HTTP limits have them.

@@ -2,7 +2,7 @@
 //!
 //! Usage is stored under a limit's ID on other nodes and on disk. Every node must derive the same
 //! ID from its configuration alone, and common edits must not change it. The ID therefore covers
-//! the rule or route, the key, and the order of magnitude of the period, but not the rate. If a
+//! the list, the key, and the order of magnitude of the period, but not the rate. If a
 //! reload or restart changes the ID anyway, the new limit takes over the old limit's state, and the
 //! old ID becomes an alias.
 
@@ -23,37 +23,45 @@ use tidegate_base::common::LimitId;
 /// The periods, in seconds, that separate limits per second, minute, hour, day, week and month.
 const PERIOD_CLASSES: [f64; 5] = [25.0, 1500.0, 36_000.0, 216_000.0, 1_250_000.0];
 
-/// The limits of a rule before a reload, grouped by their list.
+/// The limits before a reload, grouped by their list.
 #[derive(Debug, Default)]
-pub struct PreviousLimits<'a>(HashMap<LimitId, Vec<(LimitIdentity, &'a Arc<RequestLimit>)>>);
+pub struct PreviousLimits<'a> {
+    lists: HashMap<LimitId, Vec<(LimitIdentity, &'a Arc<RequestLimit>)>>,
+    /// The list of each limit, by its positional ID.
+    list_of: HashMap<LimitId, LimitId>,
+}
 
 impl<'a> FromIterator<&'a Arc<RequestLimit>> for PreviousLimits<'a> {
     fn from_iter<T: IntoIterator<Item = &'a Arc<RequestLimit>>>(limits: T) -> Self {
-        let mut lists = PreviousLimits::default();
+        let mut previous = PreviousLimits::default();
         for (limit, ids) in
             limits.into_iter().filter_map(|limit| Some((limit, alternate_ids_of(limit)?)))
         {
-            lists.0.entry(ids.identity.list).or_default().push((ids.identity, limit));
+            previous.lists.entry(ids.identity.list).or_default().push((ids.identity, limit));
+            previous.list_of.insert(ids.positional, ids.identity.list);
         }
-        lists
+        previous
     }
 }
 
-/// Builds the limits of one rule or route. `plans` have the positional IDs from the configuration.
+/// Builds the limits of one rule or route, whose IDs derive from `list`. `plans` have the positional
+/// IDs from the configuration.
 ///
 /// A limit continues the state of its counterpart in `previous`.
 /// `create` builds a limit that has no counterpart.
 pub fn load_limits(
+    list: LimitId,
     plans: &[RequestLimitPlan],
     previous: &PreviousLimits<'_>,
     origin: ClockOrigin,
     create: impl Fn(RequestLimitPlan) -> RequestLimit,
 ) -> Vec<Arc<RequestLimit>> {
-    let Some(list) = plans.first().map(|first| first.limit.id) else { return Vec::new() };
-    let previous = previous.0.get(&list).cloned().unwrap_or_default();
+    let Some(first) = plans.first() else { return Vec::new() };
+    // The list has had another ID if the node is adopting the ID of a peer.
+    let old_list = previous.list_of.get(&first.limit.id).copied().unwrap_or(list);
+    let previous = previous.lists.get(&old_list).cloned().unwrap_or_default();
+    let counterparts = find_counterparts(&list_identities(old_list, plans), previous);
     let plans_with_ids = with_stable_ids(list, plans);
-    let identities: Vec<_> = plans_with_ids.iter().map(|plan| identity_of(list, plan)).collect();
-    let counterparts = find_counterparts(&identities, previous);
     let limits = plans_with_ids.into_iter().zip(counterparts).zip(plans);
     let limits = limits.map(|((plan, old), configured)| {
         let previous = old.and_then(|old| match old.plan().limit.id {
@@ -76,8 +84,7 @@ pub fn load_limits(
 }
 
 /// The identities that [`load_limits`] gives to the limits of one rule or route.
-pub fn list_identities(plans: &[RequestLimitPlan]) -> Vec<LimitIdentity> {
-    let Some(list) = plans.first().map(|first| first.limit.id) else { return Vec::new() };
+pub fn list_identities(list: LimitId, plans: &[RequestLimitPlan]) -> Vec<LimitIdentity> {
     with_stable_ids(list, plans).iter().map(|plan| identity_of(list, plan)).collect()
 }
 
@@ -242,7 +249,7 @@ mod tests {
         };
         let plans: Vec<_> = limits.iter().enumerate().map(plan).collect();
         let create = |plan| RequestLimit::new(plan, (1, 2), now, |_| {});
-        load_limits(&plans, &previous.iter().collect(), now.into(), create)
+        load_limits(LimitId(0), &plans, &previous.iter().collect(), now.into(), create)
     }
 
     fn ids(limits: &[(f64, f64)]) -> Vec<LimitId> {
@@ -305,7 +312,7 @@ mod tests {
         };
         let plans: Vec<_> = budgets.iter().enumerate().map(plan).collect();
         let create = |plan| RequestLimit::new(plan, (1, 2), now, |_| {});
-        load_limits(&plans, &previous.iter().collect(), now.into(), create)
+        load_limits(LimitId(0), &plans, &previous.iter().collect(), now.into(), create)
     }
 
     #[test]

@@ -22,6 +22,7 @@ use crate::backup::page_for_peer;
 use crate::change::moved_pools::PoolLayout;
 use crate::change::obsolete_overrides::ObsoleteOverrides;
 use crate::change::shared_config::SharedConfig;
+use crate::change::usage_ids::UsageIdSync;
 use crate::peers::peer_calls::{PeerQuery, ResponseEnvelope, to_json};
 use crate::services::active_backends::ActiveBackends;
 use crate::services::attendance::Attendance;
@@ -56,6 +57,7 @@ pub(crate) struct QueryServer {
     pub(crate) event_feed: Arc<EventFeed>,
     pub(crate) connectivity: Arc<Connectivity>,
     pub(crate) limit_keys: Arc<LimitKeys>,
+    pub(crate) usage_ids: Arc<UsageIdSync>,
     pub(crate) cache_explainer: Arc<CacheExplainer>,
     pub(crate) split_commands: Arc<SplitCommands>,
     pub(crate) api: Arc<AdminApi>,
@@ -126,6 +128,7 @@ impl QueryServer {
             PeerQuery::KeyUsage { buckets, reset, reset_id } => {
                 to_json(&self.limit_keys.local_key_usage(&buckets, reset, reset_id).await?)
             }
+            PeerQuery::UsageIds => to_json(&self.usage_ids.report()),
             PeerQuery::UsagePage(start) => {
                 to_json(&page_for_peer(self.api.node.cluster.as_deref(), start).await?)
             }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use tidegate_config::Plan;
 use tidegate_net::Resolver;
 
+use super::build::RuleDeps;
 use super::dns_failures::new_name_warning;
 use super::moved_pools::MovedPools;
 use super::moved_splits::SplitChange;
@@ -33,6 +34,7 @@ pub(crate) enum Change<'a> {
 pub(crate) struct ChangeCheck {
     pub(crate) config: Arc<ActiveConfig>,
     pub(crate) resolver: Resolver,
+    pub(crate) rule_deps: Arc<RuleDeps>,
     pub(crate) pool_overrides: Arc<PoolOverrides>,
     pub(crate) preflight: Arc<Preflight>,
     pub(crate) fallbacks: Arc<CertificateFallbacks>,
@@ -102,8 +104,10 @@ impl ChangeCheck {
         );
         routing.extend(self.fallbacks.change_warnings(next));
         routing.extend(self.credentials.change_warnings(current, next).await);
-        let limits = LimitSummary::new(&next.rules, next.cluster.as_ref());
-        routing.extend(limit_warnings(&running_limits(&self.config), &limits, Activation::Reload));
+        let ids = self.rule_deps.usage_ids_for(next);
+        let limits = LimitSummary::new(&next.rules, next.cluster.as_ref(), &ids);
+        let running = running_limits(&self.config, &self.rule_deps.limiters);
+        routing.extend(limit_warnings(&running, &limits, Activation::Reload));
         ChangeWarnings { routing, unresolved_names }
     }
 }

@@ -28,4 +28,5 @@ pub(crate) mod route_table;
 pub(crate) mod shared_config;
 pub(crate) mod snapshots;
 pub(crate) mod summary;
+pub(crate) mod usage_ids;
 pub(crate) mod warnings;

@@ -46,6 +46,7 @@ impl SnapshotPublisher {
         let plan = self.config.plan();
         next.tracer = self.spans.configure(&plan, &next.log_options);
         let limiters = [build::limiters(&next), self.auto_bans.configure(&plan)].concat();
+        self.rule_deps.limiters.set_usage_ids(self.rule_deps.usage_ids_for(&plan));
         self.rule_deps.limiters.replace(limiters);
         self.pool_overrides.choices.inherit_at_reload(previous, &next, change);
         self.pool_overrides.sync_pool_overrides(&plan, &next);
@@ -101,9 +102,13 @@ impl SnapshotPublisher {
     /// Rebuilds the pools whose backends differ from the plan with the overrides applied. The
     /// caller must hold the `listeners` lock.
     pub(crate) fn rebuild_pools(&self) {
-        if !self.backends_changed() {
-            return;
+        if self.backends_changed() {
+            self.rebuild();
         }
+    }
+
+    /// Builds and publishes the running plan again. The caller must hold the `listeners` lock.
+    pub(crate) fn rebuild(&self) {
         let previous = self.config.snapshot();
         let file_plan = self.config.plan();
         let plan = self.pool_overrides.plan_for_build(&file_plan);
@@ -111,7 +116,7 @@ impl SnapshotPublisher {
             Ok(next) => next,
             // Only opening the access log could fail, and it is already open.
             Err(error) => {
-                return tracing::error!(target: LOG_TARGET, %error, "cannot change backends");
+                return tracing::error!(target: LOG_TARGET, %error, "cannot rebuild the rules");
             }
         };
         self.publish_snapshot(next, &previous, &PlanChange::new(&file_plan, &file_plan));

@@ -25,6 +25,7 @@ use crate::admin::servers::{AdminServers, ControlListeners, bind_control_listene
 use crate::change::build::RuleDeps;
 use crate::change::reload_status::ReloadStatus;
 use crate::change::round_robin::round_robin_start;
+use crate::change::usage_ids::{self, PreviousUsage};
 use crate::events::{self, EventRing};
 use crate::instance::Node;
 use crate::lifecycle::boot_error::BootError;
@@ -79,6 +80,8 @@ pub(super) async fn assemble(
     });
     let owner = Box::pin(StateOwner::claim(&plan, &rule_deps.resolver, predecessor)).await;
     let owner = owner.map_err(BootError::ForeignState)?;
+    let usage = takeover.map_or_else(|| PreviousUsage::read(&plan), |from| from.usage(&plan));
+    usage_ids::inherit(&plan, usage, &rule_deps.limiters);
     let stores = Stores::open(&plan, &name, &rule_deps, key_store, owner, phase.is_successor)?;
     // The new process of an upgrade inherits the wait.
     phase.set_awaiting_state(!phase.is_successor && begin_wait(&plan));

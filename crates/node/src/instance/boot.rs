@@ -18,6 +18,7 @@ use crate::lifecycle::boot_error::BootError;
 use crate::lifecycle::startup_wait::wait_for_peers;
 use crate::lifecycle::upgrade::Takeover;
 use crate::overrides::updates::close_connections_on_notify;
+use crate::peers::exchange;
 use crate::services::Startup;
 use crate::services::memory::{MemorySource, SystemMemory};
 use crate::services::tickets::rotate_tickets;
@@ -141,6 +142,7 @@ impl Node {
             self.serve_control_listeners(listeners);
         }
         self.serving.override_updates.spawn(tasks);
+        exchange::spawn(tasks, &self.core.node, &self.serving.usage_ids);
         services.start(tasks, Startup::Complete).await;
         tasks.spawn("traffic", record_traffic(Arc::downgrade(&self.admin.overview)));
         let overview = Arc::downgrade(&self.admin.overview);
@@ -199,6 +201,7 @@ impl Node {
         } else if let Some(cluster) = &self.core.node.cluster {
             wait_for_peers(|| cluster.startup_sync()).await;
             self.serving.bans.publish_bans();
+            Box::pin(self.serving.usage_ids.adopt_at_startup()).await;
             self.services.start(&self.tasks, Startup::Joined).await;
         }
         if takeover.is_none() {

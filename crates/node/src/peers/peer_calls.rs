@@ -67,6 +67,8 @@ pub(crate) enum PeerQuery {
         /// Identifies a reset that is to be logged.
         reset_id: Option<u64>,
     },
+    /// The salt and the list IDs under which the node counts rate limit usage.
+    UsageIds,
     /// The page of the node's owner tables that starts at this position, for a backup.
     UsagePage(UsageCursor),
     /// The state of a URL in the node's caches.

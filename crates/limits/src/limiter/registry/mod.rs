@@ -1,6 +1,7 @@
 //! The registry of a node's limiters, and the cluster's only interface to them.
 
 mod catalog;
+mod usage_ids;
 
 use std::collections::{HashMap, HashSet};
 use std::fmt;
@@ -12,6 +13,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use self::catalog::build_catalog;
+use self::usage_ids::CurrentIds;
 use super::cluster::exact::ExactChannel;
 use super::cluster::lease_gate::LeaseGrant;
 use super::cluster::lease_sizes::LeaseSizes;
@@ -32,6 +34,7 @@ use crate::cluster_api::{
     NodeUsage, SavedBuckets, SeenUsage, TokenOutcome, UsageReport, UsageSource,
 };
 use crate::plan::{Algorithm, LimitScope};
+use crate::usage_ids::UsageIds;
 use tidegate_base::common::{KeyHash, LimitId, Publisher, publish_and_view};
 
 /// Allowance for admissions by a replaced limiter until every worker has switched to its successor.
@@ -54,6 +57,9 @@ pub struct LimiterRegistry {
     initial: Mutex<InitialState>,
     urgent: Arc<UrgentLimits>,
     owner_client: OnceLock<Arc<dyn OwnerClient>>,
+    usage_ids: Mutex<CurrentIds>,
+    /// Set if the saved usage comes from a standalone node: its period of node scope.
+    standalone_period: OnceLock<u64>,
 }
 
 impl fmt::Debug for LimiterRegistry {
@@ -120,6 +126,8 @@ impl LimiterRegistry {
             }),
             urgent: Arc::default(),
             owner_client: OnceLock::new(),
+            usage_ids: Mutex::default(),
+            standalone_period: OnceLock::new(),
         }
     }
 
@@ -269,10 +277,29 @@ impl LimiterRegistry {
     ) {
         let limiters = self.all_limiters.lock().clone();
         limiters.iter().for_each(|limiter| limiter.save(now, min_refill, save));
-        // A standalone node hashes keys differently, so no owner can use its admissions.
+        // The buckets of a standalone node are its admissions; see `expect_standalone_usage`.
         if self.owner_client.get().is_some() {
             scope_change::save(&limiters, now, save);
         }
+    }
+
+    /// Restores `saved`, or keeps it until the limits are loaded.
+    fn restore_or_keep(&self, saved: SavedBuckets) {
+        let mut initial = self.initial.lock();
+        // There is no catalog until the limits are first loaded, which then restores the buckets.
+        if self.catalog().is_none() {
+            initial.saved.push(saved);
+            return;
+        }
+        let (limiters, previous_id) = (self.all_limiters.lock(), saved.limit);
+        let saved = rename(&initial.renames, saved);
+        // The old process may still request tokens for a tier that no longer exists under its ID.
+        if limiters.find(previous_id).is_none()
+            && let Some(parent) = limiters.parent_of(saved.limit, saved.algorithm)
+        {
+            initial.previous_tiers.insert(previous_id, (parent.plan().id, saved.algorithm));
+        }
+        self.restore(&limiters, &saved, initial.saved_plans());
     }
 
     /// Restores one batch of saved usage. A batch with a `node_period` lists admissions under node
@@ -541,6 +568,11 @@ impl LevelSink for LimiterRegistry {
         loaded
     }
 
+    fn weighed_usage_ids(&self) -> Option<UsageIds> {
+        let admissions = self.admissions();
+        self.usage_ids.lock().weigh(admissions)
+    }
+
     fn restore_identities(&self, saved: Vec<LimitIdentity>) {
         let mut initial = self.initial.lock();
         if self.catalog().is_none() {
@@ -556,21 +588,8 @@ impl LevelSink for LimiterRegistry {
     }
 
     fn restore_buckets(&self, saved: SavedBuckets) {
-        let mut initial = self.initial.lock();
-        // There is no catalog until the limits are first loaded, which then restores the buckets.
-        if self.catalog().is_none() {
-            initial.saved.push(saved);
-            return;
-        }
-        let (limiters, previous_id) = (self.all_limiters.lock(), saved.limit);
-        let saved = rename(&initial.renames, saved);
-        // The old process may still request tokens for a tier that no longer exists under its ID.
-        if limiters.find(previous_id).is_none()
-            && let Some(parent) = limiters.parent_of(saved.limit, saved.algorithm)
-        {
-            initial.previous_tiers.insert(previous_id, (parent.plan().id, saved.algorithm));
-        }
-        self.restore(&limiters, &saved, initial.saved_plans());
+        let admissions = self.standalone_admissions(&saved);
+        [saved].into_iter().chain(admissions).for_each(|saved| self.restore_or_keep(saved));
     }
 
     fn plan_ids(&self) -> Vec<LimitId> {

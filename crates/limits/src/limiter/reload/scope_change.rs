@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 use super::former_usage::{FormerUsage, covers};
 use crate::cluster_api::{NodeUsage, SavedBuckets};
 use crate::limiter::Limiter;
+use crate::limiter::limiter_set::LimiterSet;
 use crate::limiter::meter::{BucketState, Meter};
 use crate::limiter::persistence::MIN_REFILL_TIME;
 use crate::limiter::table::{Entry, TableKey};
@@ -91,11 +92,15 @@ pub(in crate::limiter) fn save(
 /// Restores the admissions that [`save`] recorded in `period`, after the buckets that include them.
 /// Returns them instead if the limit now has cluster scope.
 pub(in crate::limiter) fn restore(
-    limiters: &[Arc<Limiter>],
+    limiters: &LimiterSet,
     saved: &SavedBuckets,
     period: u64,
 ) -> Vec<NodeUsage> {
-    let Some(family) = Family::find(limiters, |limit| limit.plan.id == saved.limit).next() else {
+    // A standalone node lists the admissions of each tier separately.
+    let limiter =
+        limiters.find(saved.limit).or_else(|| limiters.parent_of(saved.limit, saved.algorithm));
+    let Some(id) = limiter.map(|limiter| limiter.family()) else { return Vec::new() };
+    let Some(family) = Family::find(limiters, |limit| limit.plan.id == id).next() else {
         return Vec::new();
     };
     let admissions = saved.used.iter().map(|(key, used)| (*key, used.round() as u32));

@@ -72,8 +72,13 @@ impl Node {
             Arc::new(OverridePlan { inline, file: None, from_file: Vec::new(), syntax })
         });
         let create = |plan| RequestLimit::new(plan, (11, 22), self.now, |_| {});
-        let limit =
-            load_limits(&[plan], &previous.limits.iter().collect(), self.now.into(), create);
+        let limit = load_limits(
+            plan.limit.id,
+            &[plan],
+            &previous.limits.iter().collect(),
+            self.now.into(),
+            create,
+        );
         RequestLimits::new([limit[0].clone().with_overrides(overrides.as_ref(), self.now.into())])
     }
 

@@ -5,11 +5,8 @@ use std::slice;
 use std::sync::Arc;
 
 use tidegate_base::common::PoolKey;
-use tidegate_limits::request_limits::{
-    OverridePlan, PreviousLimits, RequestLimit, RequestLimitPlan, load_limits,
-};
+use tidegate_limits::request_limits::RequestLimit;
 use tidegate_limits::{ClientPacers, ConnectionCaps, Rates};
-use tidegate_net::prefetch;
 use tidegate_net::tls::TlsMode;
 use tidegate_proxy::http::{RouteMirror, RuleCache};
 use tidegate_proxy::otlp::SecretValues;
@@ -17,8 +14,9 @@ use tidegate_proxy::plan::http_plan::{CookiePlan, HttpPlan, RoutePlan, StickyPla
 use tidegate_proxy::{HttpPlanError, HttpRule, Route, RouteParts, Rule, RuleSpec};
 
 use super::auth::Authenticators;
+use super::limits::LimitBuilder;
 use super::pools::Pools;
-use super::{RuleDeps, clock_origin, ipv6_prefix};
+use super::{RuleDeps, ipv6_prefix};
 
 /// Validates `plan`. Call this before any pool starts its health checks.
 pub(super) fn validate(plan: &HttpPlan) -> Result<(), HttpPlanError> {
@@ -31,11 +29,12 @@ pub(super) fn build(
     http: &HttpPlan,
     pools: &Pools<'_>,
     old: Option<&Rule>,
+    limits: &LimitBuilder<'_>,
     deps: &RuleDeps,
 ) -> Result<HttpRule, HttpPlanError> {
     let previous = PreviousRule::new(old);
     let mut auth = Authenticators::new(previous.rule, deps);
-    let (rule_limits, route_limits) = previous.all_limits(http, deps);
+    let (rule_limits, route_limits) = all_limits(http, limits);
     let mirror = |route: &str| {
         let plan = http.mirrors.get(route)?;
         let old = previous.route(route).and_then(|route| route.parts.mirror.as_ref());
@@ -132,11 +131,38 @@ pub(super) fn has_mirror_secrets(rule: &Rule, secrets: &SecretValues) -> bool {
 
 type Limits = Vec<Arc<RequestLimit>>;
 
+/// Builds the rule's own rate limits, and for each route all limits that apply to it.
+fn all_limits(http: &HttpPlan, builder: &LimitBuilder<'_>) -> (Limits, Vec<Limits>) {
+    let rule_limits = builder.request_limits(&http.rate_limits, &http.quotas.overrides);
+    let shared = http.shared_limits.iter().flat_map(|limit| {
+        builder.request_limits(slice::from_ref(&limit.plan), slice::from_ref(&limit.overrides))
+    });
+    let shared: Limits = shared.collect();
+    let mut route_limits = Vec::with_capacity(http.routes.len());
+    let own_limits = Vec::from_iter(
+        http.routes
+            .iter()
+            .map(|route| builder.request_limits(&route.rate_limits, &route.quotas.overrides)),
+    );
+    for (route, own) in http.routes.iter().zip(&own_limits) {
+        let quotas = &route.quotas;
+        let mut limits = rule_limits.clone();
+        if let Some(parent) = route.parent {
+            limits.retain(|limit| http.routes[parent.index].quotas.inherits(limit.plan()));
+            limits.extend_from_slice(&own_limits[parent.index]);
+        }
+        limits.retain(|limit| quotas.inherits(limit.plan()));
+        limits.extend_from_slice(own);
+        limits.extend(quotas.shared_limits.iter().map(|index| Arc::clone(&shared[*index])));
+        route_limits.push(limits);
+    }
+    (rule_limits, route_limits)
+}
+
 /// The reusable parts of the previous version of a rule.
 struct PreviousRule<'a> {
     routes: HashMap<&'a str, &'a Arc<Route>>,
     route_plans: HashMap<&'a str, &'a RoutePlan>,
-    limits: PreviousLimits<'a>,
     rule: Option<&'a HttpRule>,
     plan: Option<&'a RuleSpec>,
 }
@@ -146,57 +172,12 @@ impl<'a> PreviousRule<'a> {
         let rule = old.and_then(|old| old.http.as_deref());
         let routes = || rule.into_iter().flat_map(|rule| rule.routes());
         let plans = old.into_iter().flat_map(|old| &old.plan.http).flat_map(|http| &http.routes);
-        let limits = rule.into_iter().flat_map(|rule| rule.limits());
         PreviousRule {
             routes: routes().map(|route| (&*route.name, route)).collect(),
             route_plans: plans.map(|plan| (plan.name.as_str(), plan)).collect(),
-            limits: limits.collect(),
             rule,
             plan: old.map(|old| &*old.plan),
         }
-    }
-
-    /// Builds the rule's own rate limits, and for each route all limits that apply to it.
-    fn all_limits(&self, http: &HttpPlan, deps: &RuleDeps) -> (Limits, Vec<Limits>) {
-        let rule_limits = self.limits(&http.rate_limits, &http.quotas.overrides, deps);
-        let shared = http.shared_limits.iter().flat_map(|limit| {
-            self.limits(slice::from_ref(&limit.plan), slice::from_ref(&limit.overrides), deps)
-        });
-        let shared: Limits = shared.collect();
-        let mut route_limits = Vec::with_capacity(http.routes.len());
-        let own_limits = Vec::from_iter(
-            http.routes
-                .iter()
-                .map(|route| self.limits(&route.rate_limits, &route.quotas.overrides, deps)),
-        );
-        for (route, own) in http.routes.iter().zip(&own_limits) {
-            let quotas = &route.quotas;
-            let mut limits = rule_limits.clone();
-            if let Some(parent) = route.parent {
-                limits.retain(|limit| http.routes[parent.index].quotas.inherits(limit.plan()));
-                limits.extend_from_slice(&own_limits[parent.index]);
-            }
-            limits.retain(|limit| quotas.inherits(limit.plan()));
-            limits.extend_from_slice(own);
-            limits.extend(quotas.shared_limits.iter().map(|index| Arc::clone(&shared[*index])));
-            route_limits.push(limits);
-        }
-        (rule_limits, route_limits)
-    }
-
-    /// Builds the request rate limits for `plans` with their `overrides`, reusing the previous
-    /// limits where possible.
-    fn limits(
-        &self,
-        plans: &[RequestLimitPlan],
-        overrides: &[Option<Arc<OverridePlan>>],
-        deps: &RuleDeps,
-    ) -> Limits {
-        let (keys, origin) = ((deps.salt, deps.secret), clock_origin());
-        let create = |plan| RequestLimit::new(plan, keys, origin, prefetch);
-        let limits = load_limits(plans, &self.limits, origin, create).into_iter().enumerate();
-        let overrides = |index: usize| overrides.get(index).and_then(Option::as_ref);
-        limits.map(|(index, limit)| limit.with_overrides(overrides(index), origin)).collect()
     }
 
     /// Builds the route's concurrency limits, carrying over the state of the previous ones.

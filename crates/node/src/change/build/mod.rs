@@ -21,8 +21,8 @@ use tidegate_limits::{
     Authorization, BandwidthPlan, CapQueuePlan, CapsPlan, ClientPacers, ClockOrigin,
     ConnectionCaps, IPV6_PREFIX, Limiter, LimiterRegistry, PermitStore, SharedPacers,
 };
+use tidegate_net::Resolver;
 use tidegate_net::tls::{ManagedCertificates, ServedPlan, SetupError, TicketKeys};
-use tidegate_net::{Resolver, prefetch};
 use tidegate_proxy::jwt_keys::KeyRegistry;
 use tidegate_proxy::plan::http_plan::HttpPlan;
 use tidegate_proxy::upstream::{
@@ -35,11 +35,13 @@ use tokio::sync::Notify;
 
 mod auth;
 mod http;
+mod limits;
 pub(crate) mod offline;
 mod pools;
 mod route_logs;
 mod tickets;
 
+use limits::LimitBuilder;
 use pools::Pools;
 
 /// Node-wide services that rules are built from. They persist across reloads.
@@ -76,7 +78,8 @@ pub(crate) struct RuleDeps {
     pub(crate) passwords: Arc<PasswordThreads>,
     /// The verified JWTs of all rules.
     pub(crate) tokens: Arc<TokenCache>,
-    /// Equal on every node of the cluster, so that keys hash to the same values.
+    /// Equal on every node of the cluster, so that clients hash to the same values. Rate limits have
+    /// their own salt, which persists across edits.
     pub(crate) salt: u64,
     /// Private to this node, so that clients cannot force hash collisions.
     pub(crate) secret: u64,
@@ -113,8 +116,9 @@ pub(crate) fn build_snapshot(
         }
     }
     let pools = Pools::build(plan, previous, moves, deps);
+    let limits = LimitBuilder::new(plan, previous, deps);
     let rules = plan.rules.specs.iter().zip(tls);
-    let rules = rules.map(|(rule, tls)| build_rule(rule, tls, old(rule), &pools, deps));
+    let rules = rules.map(|(rule, tls)| build_rule(rule, tls, old(rule), &pools, &limits, deps));
     let rules = rules.collect::<Result<_, _>>()?;
     Ok(Snapshot { log_options, route_logs, ..Snapshot::new(rules, plan.tcp, access_log) })
 }
@@ -211,9 +215,11 @@ fn build_rule(
     tls: Option<Arc<RuleTls>>,
     old: Option<&Arc<Rule>>,
     pools: &Pools<'_>,
+    limits: &LimitBuilder<'_>,
     deps: &RuleDeps,
 ) -> Result<Arc<Rule>, BuildError> {
     if let Some(old) = old
+        && !limits.has_new_ids
         && old.plan == *plan
         && pools.keeps_pools_of(old)
         && http::has_mirror_secrets(old, &pools.mirror_secrets)
@@ -222,7 +228,7 @@ fn build_rule(
     }
     let prefix = ipv6_prefix(plan);
     let http = plan.http.as_ref().map(|http| {
-        let built = http::build(plan, http, pools, old.map(|old| &**old), deps);
+        let built = http::build(plan, http, pools, old.map(|old| &**old), limits, deps);
         let built = built.map(|http| http.with_managed(Arc::clone(&deps.managed)));
         built.map(Arc::new).map_err(|error| http_error(plan, error))
     });
@@ -244,7 +250,7 @@ fn build_rule(
                 build_caps(plan.caps, CapQueuePlan::default(), prefix, old, deps)
             }
         },
-        limiter: connection_limiter(plan, old, deps),
+        limiter: limits.connection_limiter(plan, old.map(|old| &*old.plan)),
         client_pacers: match old {
             Some(old) if same_client_bandwidth(&old.plan, plan) => old.client_pacers.clone(),
             _ => build_client_pacers(plan.bandwidth, prefix, deps),
@@ -254,28 +260,6 @@ fn build_rule(
         stats: old.map(|old| Arc::clone(&old.stats)).unwrap_or_default(),
         plan: Arc::clone(plan),
     }))
-}
-
-/// The limiter for the rule's `rate_limit`. An edited limit continues the counts of the old one.
-fn connection_limiter(
-    plan: &RuleSpec,
-    old: Option<&Arc<Rule>>,
-    deps: &RuleDeps,
-) -> Option<Arc<Limiter>> {
-    if let Some(old) = old
-        && old.plan.rate_limit == plan.rate_limit
-        && old.plan.limit_clients == plan.limit_clients
-    {
-        return old.limiter.clone();
-    }
-    let (limit, clients) = (plan.rate_limit.clone()?, plan.limit_clients.clone());
-    let limiter = match old.and_then(|old| old.limiter.as_deref()) {
-        Some(old) => old.succeed_with(limit, clients, clock_origin()),
-        None => Limiter::new(limit, deps.salt, deps.secret, clock_origin())
-            .fetching(prefetch)
-            .with_clients(clients),
-    };
-    Some(Arc::new(limiter))
 }
 
 fn same_client_bandwidth(old: &RuleSpec, new: &RuleSpec) -> bool {

@@ -10,6 +10,7 @@ use tidegate_net::Resolver;
 use tidegate_proxy::Snapshot;
 use tidegate_proxy::upstream::{BackendNames, Checker, SharedCarryover};
 
+use super::limits::LimitBuilder;
 use super::pools::Pools;
 use super::{BuildError, RuleDeps, build_rule, build_rule_tls, install_certificates};
 
@@ -31,9 +32,11 @@ pub(crate) fn with_snapshot<T>(
 fn build(plan: &Plan) -> Result<Snapshot, BuildError> {
     let (deps, mut snapshot) = (rule_deps(), Snapshot::empty());
     let pools = Pools::build(plan, &snapshot, &[], &deps);
+    let previous = Snapshot::empty();
+    let limits = LimitBuilder::new(plan, &previous, &deps);
     for rule in &plan.rules.specs {
         let tls = build_rule_tls(rule, None, &deps)?;
-        snapshot.rules.push(build_rule(rule, tls, None, &pools, &deps)?);
+        snapshot.rules.push(build_rule(rule, tls, None, &pools, &limits, &deps)?);
     }
     install_certificates(&snapshot, &BTreeMap::new());
     Ok(snapshot)

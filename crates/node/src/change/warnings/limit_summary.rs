@@ -16,16 +16,22 @@ use tidegate_limits::limiter::calendar::max_length;
 use tidegate_limits::request_limits::{
     KeyOverride, OverridePlan, RequestLimitPlan, key_name, list_identities,
 };
+use tidegate_limits::usage_ids::UsageIds;
 use tidegate_limits::{Algorithm, LimitKey, LimitPlan, LimitScope};
 use tidegate_proxy::RuleSpec;
 use tidegate_proxy::plan::auth_plan::AuthMethod;
 use tidegate_proxy::plan::http_plan::{HttpOptions, HttpPlan};
+
+use crate::change::usage_ids::ListIds;
 
 /// The rate limits of one configuration.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct LimitSummary {
     /// A hash of the cluster's label and salt, or `None` for a standalone node.
     pub(super) cluster: Option<u64>,
+    /// The cluster's label. `None` from 0.7.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) label: Option<String>,
     /// The ID and the limits of each rule, route and shared limit.
     pub(super) lists: Vec<(LimitId, Vec<CountedLimit>)>,
 }
@@ -70,17 +76,18 @@ pub(super) struct UserSource {
 }
 
 impl LimitSummary {
-    pub(crate) fn new(rules: &RuleSet, cluster: Option<&ClusterPlan>) -> Self {
+    pub(crate) fn new(rules: &RuleSet, cluster: Option<&ClusterPlan>, ids: &UsageIds) -> Self {
+        let (label, ids) = (cluster.map(|cluster| cluster.label.clone()), &ListIds::new(ids));
         let cluster = cluster.map(|cluster| {
             let salt = cluster.keys.as_ref().and_then(|keys| keys.keyring.client_salt());
             stable_hash(salt.unwrap_or(0), cluster.label.as_bytes())
         });
-        let mut summary = LimitSummary { cluster, lists: Vec::new() };
+        let mut summary = LimitSummary { cluster, label, lists: Vec::new() };
         for rule in rules {
             if let Some(http) = &rule.http {
-                summary.add_http_rule(http);
+                summary.add_http_rule(http, ids);
             } else if let Some(limit) = &rule.rate_limit {
-                summary.add_list(&[as_request_limit(rule, limit)], &[], []);
+                summary.add_list(ids, &[as_request_limit(rule, limit, ids)], &[], []);
             }
         }
         summary
@@ -92,19 +99,28 @@ impl LimitSummary {
         limits.map(|limit| limit.max_window_ms).max().unwrap_or(0)
     }
 
+    pub(crate) fn label(&self) -> Option<&str> {
+        self.label.as_deref()
+    }
+
+    pub(crate) fn identities(&self) -> Vec<LimitIdentity> {
+        self.lists.iter().flat_map(|(_, limits)| limits).map(|limit| limit.identity).collect()
+    }
+
     /// Adds the rule's own limits, the limits of each route, and the shared limits, each as a
     /// separate list.
-    fn add_http_rule(&mut self, http: &HttpPlan) {
-        self.add_list(&http.rate_limits, &http.quotas.overrides, http.all_options());
+    fn add_http_rule(&mut self, http: &HttpPlan, ids: &ListIds) {
+        self.add_list(ids, &http.rate_limits, &http.quotas.overrides, http.all_options());
         let mut shared_by = vec![Vec::new(); http.shared_limits.len()];
         for route in &http.routes {
-            self.add_list(&route.rate_limits, &route.quotas.overrides, [&*route.options]);
+            self.add_list(ids, &route.rate_limits, &route.quotas.overrides, [&*route.options]);
             for index in &route.quotas.shared_limits {
                 shared_by[*index].push(&*route.options);
             }
         }
         for (shared, routes) in http.shared_limits.iter().zip(shared_by) {
             self.add_list(
+                ids,
                 slice::from_ref(&shared.plan),
                 slice::from_ref(&shared.overrides),
                 routes,
@@ -115,21 +131,24 @@ impl LimitSummary {
     /// Adds the limits in `plans`, which apply to `routes`.
     fn add_list<'a>(
         &mut self,
+        ids: &ListIds,
         plans: &[RequestLimitPlan],
         overrides: &[Option<Arc<OverridePlan>>],
         routes: impl IntoIterator<Item = &'a HttpOptions>,
     ) {
         let Some(first) = plans.first() else { return };
+        let list = ids.get(first.limit.id);
         let users = routes.into_iter().flat_map(user_sources).collect();
-        let limits = list_identities(plans).into_iter().enumerate().map(|(index, identity)| {
-            CountedLimit::new(
-                &plans[index],
-                identity,
-                overrides.get(index).cloned().flatten(),
-                &users,
-            )
-        });
-        self.lists.push((first.limit.id, limits.collect()));
+        let limits =
+            list_identities(list, plans).into_iter().enumerate().map(|(index, identity)| {
+                CountedLimit::new(
+                    &plans[index],
+                    identity,
+                    overrides.get(index).cloned().flatten(),
+                    &users,
+                )
+            });
+        self.lists.push((list, limits.collect()));
     }
 }
 
@@ -223,10 +242,10 @@ fn user_sources(route: &HttpOptions) -> Vec<UserSource> {
 
 /// Describes the limit of a TCP or UDP rule. Its list has a separate ID, because an HTTP rule with
 /// the same name does not continue its usage.
-fn as_request_limit(rule: &RuleSpec, limit: &LimitPlan) -> RequestLimitPlan {
+fn as_request_limit(rule: &RuleSpec, limit: &LimitPlan, ids: &ListIds) -> RequestLimitPlan {
     RequestLimitPlan {
         name: rule.name.to_string().into(),
-        limit: LimitPlan { id: limit.id.part("connections"), ..limit.clone() },
+        limit: LimitPlan { id: ids.get(limit.id).part("connections"), ..limit.clone() },
         header: None,
         per_user: false,
         claim: None,

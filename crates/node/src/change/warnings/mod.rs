@@ -5,6 +5,7 @@ mod limit_summary;
 pub(crate) mod unsafe_settings;
 
 use tidegate_config::ConfigError;
+use tidegate_limits::LimiterRegistry;
 
 pub(crate) use self::limit_edits::{Activation, limit_warnings};
 pub(crate) use self::limit_summary::LimitSummary;
@@ -33,8 +34,9 @@ pub(super) fn validation_warnings(warnings: &[ConfigError], file: &str) -> Vec<S
 }
 
 /// The running rate limits. The `cluster` section in effect is the one from startup.
-pub(crate) fn running_limits(config: &ActiveConfig) -> LimitSummary {
-    LimitSummary::new(&config.plan().rules, config.boot_plan.cluster.as_ref())
+pub(crate) fn running_limits(config: &ActiveConfig, limiters: &LimiterRegistry) -> LimitSummary {
+    let ids = limiters.usage_ids().unwrap_or_default();
+    LimitSummary::new(&config.plan().rules, config.boot_plan.cluster.as_ref(), &ids)
 }
 
 /// The warnings about single limits from an automatic reload that no command has reported. The

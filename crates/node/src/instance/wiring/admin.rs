@@ -245,6 +245,7 @@ impl Admin {
             commands: commands.clone(),
         });
         let query_server = Arc::new(QueryServer {
+            usage_ids: serving.usage_ids.clone(),
             active_backends: features.active_backends.clone(),
             attendance: features.attendance.clone(),
             key_comparison: changes.key_comparison.clone(),

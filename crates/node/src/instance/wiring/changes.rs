@@ -52,6 +52,7 @@ impl Changes {
             serving.pool_overrides.clone(),
         ));
         let check = Arc::new(ChangeCheck {
+            rule_deps: core.rule_deps.clone(),
             config: core.node.config.clone(),
             resolver: core.rule_deps.resolver.clone(),
             pool_overrides: serving.pool_overrides.clone(),

@@ -6,6 +6,7 @@ use super::Core;
 use super::stores::Stores;
 use crate::admin::connections::LiveConnections;
 use crate::change::snapshots::SnapshotPublisher;
+use crate::change::usage_ids::UsageIdSync;
 use crate::lifecycle::upgrade::ProcessGroup;
 use crate::overrides::bans::BanEnforcer;
 use crate::overrides::pools::PoolOverrides;
@@ -21,6 +22,7 @@ pub(crate) struct Serving {
     pub(crate) auto_bans: Arc<AutoBans>,
     pub(crate) fallbacks: Arc<CertificateFallbacks>,
     pub(crate) snapshots: Arc<SnapshotPublisher>,
+    pub(crate) usage_ids: Arc<UsageIdSync>,
     pub(crate) override_updates: Arc<OverrideUpdates>,
     pub(crate) processes: Arc<ProcessGroup>,
     pub(crate) connections: Arc<LiveConnections>,
@@ -80,6 +82,11 @@ impl Serving {
             pool_overrides: pool_overrides.clone(),
             auto_bans: auto_bans.clone(),
         });
+        let usage_ids = Arc::new(UsageIdSync {
+            node: core.node.clone(),
+            limiters: core.rule_deps.limiters.clone(),
+            snapshots: snapshots.clone(),
+        });
         let override_updates = Arc::new(OverrideUpdates::new(
             core.node.config.clone(),
             core.overrides.clone(),
@@ -107,6 +114,7 @@ impl Serving {
             auto_bans,
             fallbacks,
             snapshots,
+            usage_ids,
             override_updates,
             processes,
             connections,

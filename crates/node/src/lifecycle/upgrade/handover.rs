@@ -18,6 +18,7 @@ use tidegate_base::common::time;
 use tidegate_base::common::version::version as local_version;
 use tidegate_cluster::SuspendedState;
 use tidegate_cluster::overrides::Overrides;
+use tidegate_limits::LevelSink as _;
 use tidegate_limits::LimiterRegistry;
 use tidegate_net::socket_registry::{SocketRegistry, Transport};
 use tidegate_net::tls::TicketKeys;
@@ -237,7 +238,8 @@ impl Attempt<'_> {
             adaptive_limits: export_adaptive_limits(&upgrader.node.config.snapshot()),
             udp_listeners: listen_addresses(&upgrader.node.config.plan(), Transport::Udp).collect(),
             quic_listeners,
-            limits: running_limits(&upgrader.node.config),
+            limits: running_limits(&upgrader.node.config, &upgrader.limiters),
+            usage_ids: upgrader.limiters.weighed_usage_ids(),
             client: client.as_ref().map(|client| client.address),
             client_token: client.and_then(|client| client.token),
             admin_token: upgrader.admin_servers.generated_token.clone(),

@@ -14,6 +14,7 @@ use tidegate_base::common::{KeyHash, LimitId, NodeId};
 use tidegate_cluster::permits::RelativeRank;
 use tidegate_config::ExportedSource;
 use tidegate_discovery::ServiceStates;
+use tidegate_limits::usage_ids::UsageIds;
 use tidegate_net::socket_registry::SocketDescription;
 use tidegate_proxy::upstream::{Lookups, SavedHealth, SavedLimits};
 use tidegate_proxy::{FlowState, QuicRoute};
@@ -138,6 +139,9 @@ pub(super) struct Offer {
     pub(super) quic_listeners: Vec<SocketAddr>,
     /// The running rate limits.
     pub(super) limits: LimitSummary,
+    /// The salt and the IDs under which they count. `None` from 0.7.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) usage_ids: Option<UsageIds>,
     /// The admin client that requested the upgrade, if it is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) client: Option<IpAddr>,

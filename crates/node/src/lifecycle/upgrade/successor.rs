@@ -79,7 +79,7 @@ impl Successor {
         let listeners = listen_addresses(&self.node.config.plan(), Transport::Tcp).collect();
         let udp_listeners = listen_addresses(&self.node.config.plan(), Transport::Udp).collect();
         let services = self.services.loaded_state();
-        let limits = running_limits(&self.node.config);
+        let limits = running_limits(&self.node.config, &self.limiters);
         let warnings = limit_warnings(&takeover.offer.limits, &limits, Activation::Upgrade);
         let prepared = Prepared {
             membership: membership(&self.node.config.boot_plan, self.node.cluster.as_deref()),
@@ -196,8 +196,7 @@ fn check_first_key(offer: &Offer, state: &State, plan: &Plan, now_ms: u64) -> Re
     Err(format!(
         "the new key would separate this node from its plaintext peers, such as {peer}; on every \
          node, set `cluster.accept_plaintext_until` to a future time by which all nodes will be \
-         upgraded. To keep the usage of rate limits, create the key file with `tidegate keys \
-         generate --keep-usage`"
+         upgraded"
     ))
 }
 

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use tidegate_base::common::version::version;
 use tidegate_cluster::InheritedIdentity;
 use tidegate_cluster::overrides::Overrides;
+use tidegate_config::Plan;
 use tidegate_net::datagram::socket_limit;
 use tidegate_net::descriptors::grow_descriptor_table;
 use tidegate_net::socket_registry::{SocketGroup, SocketRegistry};
@@ -21,6 +22,7 @@ use super::link::{Incoming, Link, Requests, Responder};
 use super::protocol::{HelloReply, Offer, PROTOCOL_VERSION, Request};
 use super::state;
 use crate::admin::servers::GeneratedToken;
+use crate::change::usage_ids::PreviousUsage;
 use crate::storage::state_owner::OwnerRecord;
 
 pub(super) const PREDECESSOR_GONE: &str = "the running process canceled the upgrade";
@@ -94,6 +96,23 @@ impl Takeover {
     /// Duplicates the lock of the running process's state directory, if it has one.
     pub(crate) fn duplicate_lock(&self) -> Option<File> {
         self.state_lock.lock().as_ref()?.try_clone().ok()
+    }
+
+    /// How the running process counts the usage of its rate limits. Returns `None` if `plan` moves
+    /// the node to a cluster with another label, whose salt that usage must not replace.
+    pub(crate) fn usage(&self, plan: &Plan) -> Option<PreviousUsage> {
+        let label = plan.cluster.as_ref().map(|cluster| cluster.label.as_str());
+        if self.offer.limits.label().zip(label).is_some_and(|(old, new)| old != new) {
+            return None;
+        }
+        Some(match &self.offer.usage_ids {
+            Some(ids) => PreviousUsage::Known(ids.clone()),
+            None => PreviousUsage::Derived {
+                is_clustered: self.offer.node.is_some(),
+                is_plaintext: self.offer.owner.as_ref().is_some_and(|owner| !owner.has_keys()),
+                limits: self.offer.limits.identities(),
+            },
+        })
     }
 
     /// A registry with the sockets of the running process.

@@ -32,6 +32,7 @@ pub(crate) enum Topic {
     GossipKeys = 6,
     Acme = 7,
     Webhooks = 8,
+    UsageIds = 9,
 }
 
 /// A service that repairs its state, or that of a peer, with its own messages.

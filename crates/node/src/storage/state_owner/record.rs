@@ -70,7 +70,7 @@ impl OwnerRecord {
     }
 
     /// Returns `None` if the file is missing or damaged.
-    pub(super) fn read(dir: &Path) -> Option<OwnerRecord> {
+    pub(crate) fn read(dir: &Path) -> Option<OwnerRecord> {
         read_file(dir)
     }
 

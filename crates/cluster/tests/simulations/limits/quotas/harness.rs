@@ -276,7 +276,7 @@ impl Harness {
                 status: 429,
             };
             let plans: Vec<_> = limits.into_iter().enumerate().map(plan).collect();
-            load_limits(&plans, &previous, origin, |plan| {
+            load_limits(LimitId(100 * route as u64), &plans, &previous, origin, |plan| {
                 RequestLimit::new(plan, (7, node as u64), origin, |_| {})
             })
         };

@@ -32,7 +32,7 @@ enum Succession {
     Continued,
     /// The new limit is in the same list, but has another key or unit.
     Rekeyed,
-    /// The new limit has the same key, but is in another list.
+    /// The new limit has the same key, but is in a list that does not continue the old list.
     Moved,
 }
 
@@ -43,10 +43,11 @@ pub(crate) fn limit_warnings(
     activation: Activation,
 ) -> Vec<String> {
     let pairs = pair_limits(old, new);
-    let is_same_cluster = old.cluster == new.cluster;
+    let cluster_warning = cluster_warning(old, new, activation);
+    let is_same_cluster = cluster_warning.is_none();
     let mut warnings = Vec::new();
-    if !is_same_cluster && pairs.iter().any(|(old, ..)| old.max_window_ms >= MIN_WINDOW_MS) {
-        warnings.push(cluster_warning(old, new, activation));
+    if pairs.iter().any(|(old, ..)| old.max_window_ms >= MIN_WINDOW_MS) {
+        warnings.extend(cluster_warning);
     }
     for (old, new, succession) in pairs {
         let mut effects = Vec::new();
@@ -112,17 +113,25 @@ fn pair_limits<'a>(
     pairs
 }
 
-fn cluster_warning(old: &LimitSummary, new: &LimitSummary, activation: Activation) -> String {
-    let edit = match (old.cluster, new.cluster) {
-        (None, _) => "adding `cluster` restarts",
-        (_, None) => "removing `cluster` restarts",
-        _ => "changing `cluster.label` or `cluster.keys_file` may restart",
+fn cluster_warning(
+    old: &LimitSummary,
+    new: &LimitSummary,
+    activation: Activation,
+) -> Option<String> {
+    let effect = match (&old.label, &new.label) {
+        _ if old.cluster.is_some() && new.cluster.is_none() => {
+            "removing `cluster` loses the rate limit usage that only other nodes have counted"
+        }
+        (Some(old), Some(new)) if old != new => {
+            "changing `cluster.label` restarts the usage counts of all rate limits from zero"
+        }
+        _ => return None,
     };
     let time = match activation {
         Activation::Reload => " at the next restart or upgrade",
         Activation::Upgrade => "",
     };
-    format!("{edit} the usage counts of all rate limits from zero{time}")
+    Some(format!("{effect}{time}"))
 }
 
 /// The edit that discards the usage of all keys, if any.

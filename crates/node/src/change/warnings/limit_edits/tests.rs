@@ -1,6 +1,9 @@
 use std::path::Path;
 
+use tidegate_limits::usage_ids::UsageIds;
+
 use super::*;
+use crate::change::usage_ids::follow_edit;
 
 const FIRST: &str = "{ issuer: 'https://a.test', audience: api }";
 const BOTH: &str =
@@ -18,19 +21,23 @@ rules:
   - { name: db, listen: 5432, backends: ['10.0.0.1:80'], rate_limit: { limit: 9, window: 1h } }
 ";
 
-fn summary(text: &str) -> LimitSummary {
+/// Loads `text` after the configuration that has `ids`, and updates them.
+fn summary(text: &str, ids: &mut UsageIds) -> LimitSummary {
     let text = tidegate_test_support::cluster::with_secret(text);
     let loaded = tidegate_config::parse(&text, "lb.yaml", Path::new(""));
     let plan = loaded.unwrap_or_else(|errors| panic!("{errors}")).plan;
-    LimitSummary::new(&plan.rules, plan.cluster.as_ref())
+    *ids = follow_edit(ids, &plan.rules, 0);
+    LimitSummary::new(&plan.rules, plan.cluster.as_ref(), ids)
 }
 
 /// Asserts that the edit has one warning for each `expected` phrase.
 #[track_caller]
 fn assert_warnings(old: &str, new: &str, activation: Activation, expected: &[&str]) {
     assert_ne!(old, new);
-    let sent = serde_json::to_string(&summary(old)).unwrap();
-    let warnings = limit_warnings(&serde_json::from_str(&sent).unwrap(), &summary(new), activation);
+    let ids = &mut UsageIds::default();
+    let sent = serde_json::to_string(&summary(old, ids)).unwrap();
+    let warnings =
+        limit_warnings(&serde_json::from_str(&sent).unwrap(), &summary(new, ids), activation);
     assert_eq!(warnings.len(), expected.len(), "{new}{warnings:?}");
     for (warning, phrase) in warnings.iter().zip(expected) {
         assert!(warning.contains(phrase) && !warning.contains("alice"), "{new}{warning}");
@@ -41,6 +48,9 @@ fn assert_warnings(old: &str, new: &str, activation: Activation, expected: &[&st
 fn edits_that_keep_usage_have_no_warning() {
     for (from, to) in [
         ("limit: 10", "limit: 37"),
+        ("name: api", "name: web"),
+        ("name: db", "name: postgres"),
+        ("rules:", "cluster: {}\nrules:"),
         ("pro: 50", "pro: 51, gold: 90"),
         ("alice: 70", "alice: 7, bob: exempt"),
         ("second: 5", "second: 5, burst: 20"),
@@ -62,11 +72,9 @@ fn edits_that_affect_usage_warn_in_both_directions() {
         ("1d", "1d, ipv6_prefix: 48", &["`ipv6_prefix`"]),
         ("1d", "1d, charge: { json: a, reserve: 1 }", &["`charge`"]),
         ("key: user", "key: 'claim:org'", &["`key` changes", "previous `key`"]),
-        ("name: api", "name: web", &["removed limit"]),
         ("pro: 50", "pro: { limit: 50, window: 1h }", &["plan `pro`"]),
         ("alice: 70", "alice: { limit: 70, window: 1h }", &["changed overrides"]),
         ("a.test", "c.test", &["another source of users"]),
-        ("rules:", "cluster: {}\nrules:", &["`cluster` restarts"]),
     ] {
         let edited = BASE.replace(from, to);
         assert_warnings(BASE, &edited, Activation::Reload, expected);
@@ -95,4 +103,14 @@ fn some_edits_warn_in_one_direction() {
         assert_warnings(&base, &base.replace(from, to), Activation::Upgrade, &[expected]);
         assert_warnings(&base.replace(from, to), &base, Activation::Upgrade, &[]);
     }
+}
+
+#[test]
+fn leaving_a_cluster_or_replacing_a_list_warns() {
+    let base = format!("cluster: {{}}{BASE}");
+    assert_warnings(&base, BASE, Activation::Reload, &["removing `cluster`"]);
+    let relabeled = format!("cluster: {{ label: other }}{BASE}");
+    assert_warnings(&base, &relabeled, Activation::Reload, &["`cluster.label`"]);
+    let replaced = BASE.replace("db, listen: 5432", "cache, listen: 6379").replace("t: 9", "t: 8");
+    assert_warnings(BASE, &replaced, Activation::Reload, &["removed limit"]);
 }

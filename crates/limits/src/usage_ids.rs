@@ -1,0 +1,97 @@
+//! The salt and the list IDs under which a node counts usage.
+//!
+//! Tables store only hashes, so usage cannot move to another salt, and it cannot move to another
+//! limit ID without a moment in which nodes disagree. A node therefore keeps both across edits, and
+//! saves them with the usage. The fields and their order are part of the usage file, and their names
+//! are part of the upgrade protocol.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use tidegate_base::common::LimitId;
+
+use crate::cluster_api::LimitIdentity;
+
+/// The weight of an admission in a cluster. A host that joins must not reset the cluster's quotas
+/// merely because it has served more requests on its own.
+const CLUSTER_WEIGHT: u64 = 100;
+
+/// Everything beyond the configuration that determines the ID of a counter.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UsageIds {
+    /// The salt for hashing keys.
+    pub salt: Salt,
+    /// One entry for each rule, route and shared limit that has rate limits.
+    pub lists: Arc<[ListId]>,
+    /// The limits of a previous process that saved no `lists`, until the rules are first loaded.
+    #[serde(skip)]
+    pub previous_limits: Arc<[LimitIdentity]>,
+    /// Whether the running limiters still use other IDs.
+    #[serde(skip)]
+    pub needs_rebuild: bool,
+    /// Whether the salt comes from outside any cluster, and no peer has reported its own yet.
+    #[serde(skip)]
+    pub is_tentative: bool,
+}
+
+/// A salt, and the evidence by which nodes with different salts select one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Salt {
+    /// The salt itself.
+    pub value: u64,
+    /// Grows with each admission under this salt. The salt with the highest weight prevails.
+    pub weight: u64,
+    /// Whether the node has a `cluster` section.
+    pub is_clustered: bool,
+}
+
+/// The ID of the limits of one rule, route or shared limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListId {
+    /// The ID that follows from the current name.
+    pub configured: LimitId,
+    /// The ID in use, which usually follows from the first name.
+    pub id: LimitId,
+    /// When a node first used `id`, in Unix milliseconds.
+    pub since_ms: u64,
+    /// The list has been removed, and is remembered in case the edit is undone.
+    pub is_removed: bool,
+    /// The properties by which the list is recognized under another name.
+    pub traits: ListTraits,
+}
+
+/// Hashes of the properties of a list of limits.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListTraits {
+    /// The protocol, and the attributes that the limits count by.
+    pub keys: u64,
+    /// The key and the quota of each limit.
+    pub quotas: u64,
+    /// The listen addresses, and the hosts, paths and methods of the route.
+    pub clients: u64,
+    /// The first listen port.
+    pub port: u16,
+    /// The name within the rule.
+    pub name: u64,
+    /// The first host and the first path of the route.
+    pub path: u64,
+    /// The addresses of the backends.
+    pub backends: u64,
+    /// Whether the rule is named after a specific address, which may differ between nodes.
+    pub is_named_by_address: bool,
+}
+
+impl Salt {
+    /// Returns this salt after further `admissions`.
+    pub fn after(self, admissions: u64) -> Salt {
+        let factor = if self.is_clustered { CLUSTER_WEIGHT } else { 1 };
+        Salt { weight: self.weight.saturating_add(admissions.saturating_mul(factor)), ..self }
+    }
+}
+
+impl ListId {
+    /// Whether a peer with the same rules could derive another ID.
+    pub fn needs_agreement(&self) -> bool {
+        !self.is_removed && (self.id != self.configured || self.traits.is_named_by_address)
+    }
+}

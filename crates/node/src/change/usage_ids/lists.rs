@@ -1,0 +1,124 @@
+//! Describes the lists of rate limits in a configuration.
+
+use std::slice;
+
+use tidegate_base::common::{LimitId, stable_hash};
+use tidegate_config::RuleSet;
+use tidegate_limits::Algorithm;
+use tidegate_limits::request_limits::{RequestLimitPlan, key_name};
+use tidegate_limits::usage_ids::ListTraits;
+use tidegate_proxy::RuleSpec;
+use tidegate_proxy::plan::http_plan::{RouteMatch, RoutePlan};
+use tidegate_proxy::upstream::PoolPlan;
+
+use crate::change::route_id::request_hash;
+
+/// The limits of one rule, route or shared limit.
+pub(super) struct List<'a> {
+    pub(super) configured: LimitId,
+    pub(super) traits: ListTraits,
+    /// Empty for a TCP or UDP rule.
+    pub(super) plans: &'a [RequestLimitPlan],
+}
+
+/// Returns the lists of `rules`, in file order.
+pub(super) fn describe(rules: &RuleSet) -> Vec<List<'_>> {
+    let mut lists = Vec::new();
+    for rule in rules {
+        lists.extend(connection_list(rule));
+        let Some(http) = &rule.http else { continue };
+        lists.extend(request_list(&http.rate_limits, || place(rule, "", &RouteMatch::default())));
+        for route in &http.routes {
+            lists.extend(request_list(&route.rate_limits, || route_place(rule, route)));
+        }
+        for shared in &http.shared_limits {
+            let name = shared.plan.name.rsplit('#').next().unwrap_or_default();
+            lists.extend(request_list(slice::from_ref(&shared.plan), || {
+                // A shared limit has no clients of its own.
+                let traits = place(rule, &format!("#{name}"), &RouteMatch::default());
+                ListTraits { clients: traits.clients ^ traits.name, ..traits }
+            }));
+        }
+    }
+    lists
+}
+
+fn connection_list(rule: &RuleSpec) -> Option<List<'_>> {
+    let (limit, clients) = (rule.rate_limit.as_ref()?, &rule.limit_clients);
+    let (is_udp, geo_key) = (rule.udp.is_some(), clients.geo_key.map(|key| key.name()));
+    let key = format!("{is_udp} {:?} {:?} {geo_key:?}", limit.key, clients.ipv4_prefix);
+    let traits = ListTraits {
+        quotas: hash_set([quota_text(limit.algorithm)]),
+        keys: hash_set([key]),
+        ..place(rule, "", &RouteMatch::default())
+    };
+    Some(List { configured: limit.id, traits, plans: &[] })
+}
+
+/// Returns `None` if there are no `plans`. Most routes have none, so `place` is computed on demand.
+fn request_list(
+    plans: &[RequestLimitPlan],
+    place: impl FnOnce() -> ListTraits,
+) -> Option<List<'_>> {
+    let configured = plans.first()?.limit.id;
+    let quotas =
+        plans.iter().map(|plan| format!("{} {}", key_name(plan), quota_text(plan.limit.algorithm)));
+    let keys = hash_set(plans.iter().map(key_name));
+    Some(List {
+        configured,
+        traits: ListTraits { keys, quotas: hash_set(quotas), ..place() },
+        plans,
+    })
+}
+
+fn route_place(rule: &RuleSpec, route: &RoutePlan) -> ListTraits {
+    let pools = route.action.groups().iter().map(|group| backends_hash(&group.pool));
+    let backends = pools.fold(0, u64::wrapping_add);
+    ListTraits { backends, ..place(rule, &route.name, &route.matches) }
+}
+
+/// The traits that do not depend on the limits. They are saved, so they omit the values of headers
+/// and parameters, which may be secrets.
+fn place(rule: &RuleSpec, name: &str, matches: &RouteMatch) -> ListTraits {
+    let RouteMatch { hosts, paths, methods, .. } = matches.clone();
+    let first = RouteMatch {
+        hosts: hosts.iter().take(1).cloned().collect(),
+        paths: paths.iter().take(1).cloned().collect(),
+        ..RouteMatch::default()
+    };
+    let requests =
+        request_hash(&RouteMatch { hosts, paths, methods, ..RouteMatch::default() }, &[]);
+    let listen = hash_set(rule.listen_ranges.iter().map(ToString::to_string));
+    let range = rule.listen_ranges.first();
+    ListTraits {
+        clients: stable_hash(listen, &requests.to_be_bytes()),
+        port: range.map_or(0, |range| range.first().port()),
+        name: stable_hash(0, name.as_bytes()),
+        path: request_hash(&first, &[]),
+        backends: backends_hash(&rule.pool),
+        is_named_by_address: range.is_some_and(|range| {
+            !range.first().ip().is_unspecified()
+                && rule.name.0.trim_end_matches("-udp") == range.to_string()
+        }),
+        ..ListTraits::default()
+    }
+}
+
+fn backends_hash(pool: &PoolPlan) -> u64 {
+    hash_set(pool.backends.iter().map(|backend| backend.address.to_string()))
+}
+
+fn quota_text(algorithm: Algorithm) -> String {
+    match algorithm {
+        Algorithm::TokenBucket(quota) => format!("{} {}/s", quota.burst, quota.rate),
+        Algorithm::FixedWindow { limit, window } => format!("{limit} {}ns", window.as_nanos()),
+    }
+}
+
+/// Hashes `items`, regardless of their order and of duplicates.
+fn hash_set(items: impl IntoIterator<Item = String>) -> u64 {
+    let mut items = Vec::from_iter(items);
+    items.sort();
+    items.dedup();
+    items.iter().fold(0, |hash, item| stable_hash(hash, item.as_bytes()))
+}

@@ -1,0 +1,78 @@
+//! Continues the IDs of the previous process, before the node builds any limiter.
+
+use std::path::Path;
+
+use tidegate_base::common::stable_hash;
+use tidegate_cluster::limits::usage_file::{self, SavedIds};
+use tidegate_cluster::limits::usage_store;
+use tidegate_config::Plan;
+use tidegate_limits::LimiterRegistry;
+use tidegate_limits::cluster_api::LimitIdentity;
+use tidegate_limits::usage_ids::{Salt, UsageIds};
+
+use crate::storage::registry::USAGE;
+use crate::storage::state_owner::OwnerRecord;
+
+/// The admissions that are assumed for a process that saved no weight.
+const UNKNOWN_ADMISSIONS: u64 = 10_000;
+
+/// The knowledge of how the usage that this process will restore was counted.
+pub(crate) enum PreviousUsage {
+    Known(UsageIds),
+    /// Version 0.7.0 saves no IDs, and derives its salt from its `cluster` section.
+    Derived {
+        is_clustered: bool,
+        is_plaintext: bool,
+        limits: Vec<LimitIdentity>,
+    },
+}
+
+impl PreviousUsage {
+    /// Reads the state directory of `plan`. A damaged file is reported when its usage is restored.
+    pub(crate) fn read(plan: &Plan) -> Option<Self> {
+        let dir: &Path = match &plan.cluster {
+            Some(cluster) => cluster.state_dir.as_deref()?,
+            None => plan.acme.state_dir.as_deref()?,
+        };
+        let bytes = usage_store::read(&USAGE.path(dir)).ok()?;
+        let SavedIds { ids, identities, has_owner_table } = usage_file::read_ids(&bytes).ok()?;
+        if let Some(ids) = ids {
+            return Some(PreviousUsage::Known(ids));
+        }
+        let record = OwnerRecord::read(dir);
+        Some(PreviousUsage::Derived {
+            is_clustered: has_owner_table || record.is_some(),
+            is_plaintext: record.is_some_and(|record| !record.has_keys()),
+            limits: identities,
+        })
+    }
+}
+
+/// Sets the IDs with which `limiters` start. A node without `previous` usage takes its salt from `plan`.
+pub(crate) fn inherit(plan: &Plan, previous: Option<PreviousUsage>, limiters: &LimiterRegistry) {
+    let cluster = plan.cluster.as_ref();
+    let configured = cluster.map_or(0, |cluster| cluster.client_salt());
+    let ids = match previous {
+        Some(PreviousUsage::Known(ids)) => ids,
+        Some(PreviousUsage::Derived { is_clustered, is_plaintext, limits }) => {
+            let value = match cluster {
+                Some(cluster) if is_plaintext => cluster.plaintext_salt(),
+                Some(_) if is_clustered => configured,
+                _ => 0,
+            };
+            let salt = Salt { value, weight: 0, is_clustered }.after(UNKNOWN_ADMISSIONS);
+            UsageIds { salt, previous_limits: limits.into(), ..UsageIds::default() }
+        }
+        None => {
+            UsageIds { salt: Salt { value: configured, ..Salt::default() }, ..UsageIds::default() }
+        }
+    };
+    let is_tentative = !ids.salt.is_clustered;
+    if let Some(cluster) = cluster
+        && is_tentative
+    {
+        limiters.expect_standalone_usage(stable_hash(0, cluster.node_name.0.as_bytes()));
+    }
+    let salt = Salt { is_clustered: cluster.is_some(), ..ids.salt };
+    limiters.set_usage_ids(UsageIds { salt, is_tentative, ..ids });
+}

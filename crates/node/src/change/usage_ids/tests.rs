@@ -1,0 +1,120 @@
+use std::path::Path;
+
+use tidegate_config::Plan;
+use tidegate_limits::request_limits::list_identities;
+use tidegate_limits::usage_ids::Salt;
+
+use super::agreement::{PeerIds, adopt, digest};
+use super::*;
+
+/// `rule` is `NAME@ADDRESS`, with an optional name, followed by routes of the form
+/// `[METHOD:]PATH=QUOTA`.
+fn plan(rule: &str) -> Plan {
+    let mut words = rule.split(' ');
+    let (name, address) = words.next().unwrap().split_once('@').unwrap();
+    let name = if name.is_empty() { String::new() } else { format!("  name: {name}\n") };
+    let mut text = format!("rules:\n- listen: '{address}:80'\n{name}  protocol: http\n  routes:\n");
+    for route in words {
+        let (requests, quota) = route.split_once('=').unwrap();
+        let matches = match requests.split_once(':') {
+            Some((method, path)) => format!("method: {method}, path: /{path}"),
+            None => format!("path: /{requests}"),
+        };
+        text += &format!(
+            "  - {{ match: {{ {matches} }}, backends: ['a:1'], \
+             rate_limit: {{ limit: {quota}, window: 1d }} }}\n"
+        );
+    }
+    let parsed = tidegate_config::parse(&text, "lb.yaml", Path::new(""));
+    parsed.unwrap_or_else(|errors| panic!("{errors}")).plan
+}
+
+/// The IDs of a node that has run each of `rules` in turn, and started at `unix_ms`.
+fn history(rules: &[&str], unix_ms: u64) -> UsageIds {
+    rules
+        .iter()
+        .fold(UsageIds::default(), |ids, rule| follow_edit(&ids, &plan(rule).rules, unix_ms))
+}
+
+fn in_use(ids: &UsageIds) -> Vec<LimitId> {
+    ids.lists.iter().filter(|list| !list.is_removed).map(|list| list.id).collect()
+}
+
+/// For each list of `new`, the position of the list in `old` that has its ID.
+fn origins(old: &UsageIds, new: &UsageIds) -> Vec<Option<usize>> {
+    in_use(new).iter().map(|id| in_use(old).iter().position(|old| old == id)).collect()
+}
+
+#[test]
+fn renamed_list_keeps_its_id() {
+    let first = "w@0.0.0.0 a=5 b=5 c=9";
+    for (edited, expected) in [
+        ("v@0.0.0.0 c=9 b=7 a=5", [Some(2), Some(1), Some(0)]),
+        ("v@10.0.0.1 b=5 a=5 c=9", [Some(1), Some(0), Some(2)]),
+        ("w@0.0.0.0 GET:b=5 GET:a=5 c=9", [Some(1), Some(0), Some(2)]),
+        ("w@0.0.0.0 x=5 GET:a=5 c=9", [Some(1), Some(0), Some(2)]),
+        ("w@0.0.0.0 z=9 x=5 y=5", [Some(2), Some(0), Some(1)]),
+        ("w@0.0.0.0 a=5 b=5 z=8", [Some(0), Some(1), Some(2)]),
+        ("w@0.0.0.0 a=5 y=7 z=8", [Some(0), None, None]),
+    ] {
+        assert_eq!(
+            origins(&history(&[first], 0), &history(&[first, edited], 0)),
+            expected,
+            "{edited}"
+        );
+    }
+}
+
+#[test]
+fn former_name_gets_a_new_counter_and_an_undone_removal_keeps_its_id() {
+    let edits = ["w@0.0.0.0 a=5", "w@0.0.0.0 b=5", "w@0.0.0.0 a=5 b=5", "w@0.0.0.0 a=5"];
+    let both = history(&edits[..3], 0);
+    assert_eq!(origins(&history(&edits[..1], 0), &both), [None, Some(0)]);
+    let restored = follow_edit(&history(&edits, 0), &plan(edits[2]).rules, 0);
+    assert_eq!(in_use(&restored), in_use(&both));
+
+    let newcomer = adopt(&history(&edits[2..3], 9), &PeerIds::new(&both));
+    assert!(newcomer.needs_rebuild);
+    assert_eq!((in_use(&newcomer), digest(&newcomer)), (in_use(&both), digest(&both)));
+}
+
+#[test]
+fn list_of_a_process_without_traits_is_recognized_by_its_limits() {
+    let old = plan("w@0.0.0.0 a=5 b=5 c=9");
+    let limits = lists::describe(&old.rules)
+        .into_iter()
+        .flat_map(|list| list_identities(list.configured, list.plans));
+    let saved = UsageIds { previous_limits: limits.collect(), ..UsageIds::default() };
+    let new = follow_edit(&saved, &plan("v@0.0.0.0 c=9 a=5 b=5").rules, 0);
+    assert_eq!(origins(&history(&["w@0.0.0.0 a=5 b=5 c=9"], 0), &new), [Some(2), None, None]);
+}
+
+#[test]
+fn unnamed_rules_on_different_addresses_take_the_oldest_ids() {
+    let (first, second) = (history(&["@10.0.0.1 a=5 b=5"], 1), history(&["@10.0.0.2 b=5 a=5"], 2));
+    assert!(!adopt(&first, &PeerIds::new(&second)).needs_rebuild);
+    assert_eq!(origins(&first, &adopt(&second, &PeerIds::new(&first))), [Some(1), Some(0)]);
+    for other in ["@10.0.0.2 a=6", "@10.0.0.2 c=5", "w@10.0.0.2 a=5"] {
+        assert!(!adopt(&history(&[other], 2), &PeerIds::new(&first)).needs_rebuild, "{other}");
+    }
+}
+
+#[test]
+fn node_never_gives_two_lists_the_same_id() {
+    let renamed = history(&["w@0.0.0.0 a=5", "w@0.0.0.0 b=5"], 0);
+    assert!(!adopt(&history(&["w@0.0.0.0 a=5 b=5"], 9), &PeerIds::new(&renamed)).needs_rebuild);
+}
+
+#[test]
+fn salt_of_a_used_cluster_prevails_over_a_standalone_node_and_that_over_a_new_node() {
+    let node = |value, is_clustered, admissions| UsageIds {
+        salt: Salt { value, weight: 0, is_clustered }.after(admissions),
+        ..UsageIds::default()
+    };
+    let nodes = [node(3, true, 0), node(0, false, 500), node(1, true, 20)];
+    for pair in nodes.windows(2) {
+        let adopted = adopt(&pair[0], &PeerIds::new(&pair[1]));
+        assert!(adopted.needs_rebuild && adopted.salt.value == pair[1].salt.value);
+        assert!(!adopt(&pair[1], &PeerIds::new(&pair[0])).needs_rebuild);
+    }
+}
