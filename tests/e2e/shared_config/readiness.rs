@@ -6,6 +6,7 @@ use super::site::{Member, REQUIREMENTS, Site, rules, runs};
 use crate::harness::acquire_permit;
 
 const WAITING: &str = "no rules: waiting for a response from 10.0.0.1:9090;";
+const SILENT: &str = "no response from 10.0.0.1:9090, so the change could start a second cluster";
 
 /// Adds lb2 and lb3, which reach only each other, and waits until they have elected voters.
 fn start_isolated_pair(site: &mut Site) {
@@ -76,7 +77,7 @@ fn new_node_ignores_a_forgotten_seed() {
 
 #[test]
 #[ignore = "needs root"]
-fn first_apply_ends_the_wait_with_a_warning() {
+fn only_a_forced_first_apply_ends_the_wait_for_a_silent_seed() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = Site::start(0);
     site.write("api.yaml", &rules(81, "    auth: { api_keys: { store: customers } }\n"));
@@ -85,11 +86,58 @@ fn first_apply_ends_the_wait_with_a_warning() {
     lb2.start();
     lb2.wait_for_output("health", &format!("not ready: {WAITING}"));
     lb2.run("invite").expect(false, &["run the command on a ready node", WAITING]);
-    lb2.run("apply api.yaml --dry-run").expect(true, &[]);
-    lb2.run("health").expect(false, &[WAITING]);
-    lb2.run("apply api.yaml").expect(true, &["stopped waiting for 10.0.0.1:9090", "revision 1"]);
+    lb2.run("apply api.yaml").expect(false, &[SILENT, "`cluster.peers`", "--force"]);
+    lb2.run("apply api.yaml --dry-run").expect(false, &[SILENT]);
+    lb2.run("apply api.yaml --dry-run --force").expect(true, &[]);
+    lb2.run("health").expect(false, &[WAITING, "`tidegate apply --force`"]);
+    lb2.run("apply api.yaml --force").expect(true, &["revision 1"]);
     lb2.wait_for(|status| runs(status, 1));
     lb2.wait_for_output("invite", "tidegate join");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn new_nodes_with_a_majority_start_no_second_cluster() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let mut site = Site::start(1);
+    site.nodes[0].run("apply blue.yaml").expect(true, &[]);
+    site.add_configured_host();
+    site.add_configured_host().edit_config("10.0.0.1:9090", "10.0.0.2:9090");
+    site.set_connected(0, false);
+    site.nodes[1..].iter_mut().for_each(Member::start);
+    site.wait_for_voters(&[1, 2]);
+    site.nodes[1].run("apply green.yaml").expect(false, &[SILENT]);
+    site.nodes[1].run("api-keys add acme --store customers").expect(false, &[SILENT]);
+    // The only seed of lb3 has responded, so lb2 has to object.
+    site.nodes[2].run("apply green.yaml").expect(false, &["waiting for its seeds (10.0.0.1:9090)"]);
+
+    site.set_connected(0, true);
+    site.wait_for_revision(1, "blue");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn nodes_with_rules_in_their_files_need_every_seed_for_a_first_apply() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let mut site = Site::start(0);
+    for _ in 0..3 {
+        site.add_configured_host();
+    }
+    for node in &mut site.nodes[1..] {
+        node.edit_config("\"10.0.0.1:9090\"", "10.0.0.1:9090, 10.0.0.2:9090, 10.0.0.3:9090");
+        node.edit_config(
+            "shared_config: true\n",
+            &format!("shared_config: true\n{}", rules(81, "")),
+        );
+        node.start();
+    }
+    site.wait_for_voters(&[1, 2]);
+    site.nodes[1].wait_for(|status| status["ready"] == true);
+    site.nodes[1].run("apply green.yaml").expect(false, &[SILENT]);
+
+    site.nodes[0].start();
+    site.wait_for_cluster();
+    site.nodes[1].wait_for_output("apply green.yaml", "revision 1 is active on 3 of 3");
 }
 
 #[test]

@@ -58,8 +58,8 @@ struct ChangeArgs {
     /// Proceed without unreachable nodes. A majority must still take part and pass the probation
     #[arg(long)]
     allow_missing: bool,
-    /// Proceed without nodes that cannot take part, without a majority, and if a rule loses its last
-    /// available backend
+    /// Proceed without nodes that cannot take part, without a majority, without a silent seed in a
+    /// first apply, and if a rule loses its last available backend
     #[arg(long)]
     force: bool,
     #[command(flatten)]

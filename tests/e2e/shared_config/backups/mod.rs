@@ -261,7 +261,7 @@ fn usage_is_not_missing_if_the_absent_nodes_have_none() {
     }
     site.wait_for_voters(&[0, 1, 2, 3]);
     site.write("api.yaml", &rules(81, QUOTA));
-    site.nodes[0].run("apply api.yaml").expect(true, &[]);
+    site.nodes[0].run("apply api.yaml --force").expect(true, &[]);
     site.nodes[2..].iter_mut().for_each(Member::stop);
     for absent in ["lb3", "lb4", "10.0.0.9:9090"] {
         site.nodes[0].wait_for_output("members", &format!("{absent} is expected"));

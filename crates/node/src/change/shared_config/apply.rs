@@ -23,7 +23,7 @@ use super::activation::{Replicator, run_blocking};
 use super::peers::MAX_CONCURRENT_REQUESTS;
 use super::proposer::{Poll, Proposal};
 use super::report::{self, Recorder};
-use crate::services::readiness::{FirstChange, Need};
+use crate::services::readiness::FirstChange;
 
 const LOG_TARGET: &str = "tidegate::node::shared_config::apply";
 
@@ -52,14 +52,16 @@ impl Replicator {
         if !self.node.phase.is_serving() {
             return Err(conflict("this node is still starting; retry when it is ready"));
         }
-        self.readiness.gate.delay_first_change(Need::Rules).await;
+        if !options.force && self.shared.revision_ids().is_empty() {
+            self.readiness.gate.delay_first_change().await;
+        }
         let local = self.local_status().map_err(unavailable)?.node;
         let mut recorder = Recorder::new(time::now());
         let Poll { statuses, survey, .. } = Box::pin(self.survey()).await;
         let reachability: Vec<_> =
             statuses.iter().map(|(m, status)| (m.node_id, status.clone().map(drop))).collect();
         let members: Vec<_> = statuses.into_iter().map(|(member, _)| member).collect();
-        let first_warning = self.check_first_apply(options)?;
+        let first_warning = Box::pin(self.check_first_apply(options)).await?;
         // Without voters, no majority could approve the first revision of a new cluster.
         let starts_cluster = first_warning.is_some() && survey.base.is_none();
         recorder.add_warnings(local, Vec::from_iter(first_warning));
@@ -198,14 +200,17 @@ impl Replicator {
         poll
     }
 
-    /// Returns a warning if the change ends the node's wait for its seeds. Fails if the cluster
-    /// probably has rules that this node lacks, and the change is not forced.
-    fn check_first_apply(&self, options: ChangeOptions) -> Result<Option<String>, CommandError> {
+    /// Returns a warning if no peer has confirmed that the cluster is new. Fails if the cluster
+    /// may have rules that this node lacks, and the change is not forced.
+    async fn check_first_apply(
+        &self,
+        options: ChangeOptions,
+    ) -> Result<Option<String>, CommandError> {
         // A revision that the node cannot activate is corrected by an ordinary apply.
         if !self.shared.revision_ids().is_empty() {
             return Ok(None);
         }
-        match self.readiness.gate.check_first_change(Need::Rules) {
+        match self.readiness.gate.check_first_apply().await {
             FirstChange::Accepted(warning) => Ok(Some(warning)),
             FirstChange::Rejected(reason) if !options.force => Err(CommandError::Conflict(
                 format!("{reason}; `--force` starts a separate history on this node"),

@@ -183,7 +183,8 @@ impl Replicator {
             missing_keys.retain(|keys| !force && !probation.unusable_keys.contains(&keys.location));
             let failure = self
                 .probation_failure(&probation, &services, force)
-                .or_else(|| missing_keys.iter().find_map(|keys| key_failure(keys, elapsed)));
+                .or_else(|| missing_keys.iter().find_map(|keys| key_failure(keys, elapsed)))
+                .or_else(|| self.first_revision_failure(elapsed, force));
             if let Some(reason) = failure {
                 tracing::warn!(target: LOG_TARGET, reason, "probation failed");
                 self.roll_back(id).await?;
@@ -203,6 +204,15 @@ impl Replicator {
 
     fn unusable_keys(&self) -> Vec<UnusableKeySource> {
         self.jwt_keys.unusable_sources(&self.node.config.plan())
+    }
+
+    /// Why a cluster's first revision must not be committed. The seeds have the whole probation
+    /// to respond, because they may have just started.
+    fn first_revision_failure(&self, elapsed: Duration, force: bool) -> Option<String> {
+        if force || elapsed < PROBATION || self.shared.replica.lock().desired()?.parent.is_some() {
+            return None;
+        }
+        self.readiness.gate.first_revision_objection()
     }
 
     /// Why the node is less healthy than before the activation, if it is.

@@ -19,7 +19,7 @@ use super::peers::{Peer, within};
 use super::service::CredentialService;
 use super::store::DISK_TIMEOUT;
 use super::uses::warnings;
-use crate::services::readiness::{FirstChange, Need};
+use crate::services::readiness::FirstChange;
 
 /// How long a command waits for the state of a peer. It then continues without that peer.
 const PULL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -51,26 +51,32 @@ impl CredentialService {
             let latest = self.store.file_revocations.current().with(marks);
             marks.retain(|mark| latest.is_revoked(mark.hash));
         }
-        self.join_gate.delay_first_change(Need::Credentials).await;
+        // `min_copies=1` forces the change, and neither a token nor a revocation ends the wait.
+        let may_start_store = min_copies.is_none_or(|copies| copies > 1)
+            && !command.is_revocation()
+            && !matches!(command, Command::CreateToken(..));
+        if may_start_store && !self.store.is_filled() {
+            self.join_gate.delay_first_change().await;
+        }
         let peers = self.live_peers();
         let mut missing = self.absent_nodes(&peers);
 
         // The command must see the earlier changes, to revoke all keys of a user or replace a claim.
         let pulls = join_all(peers.iter().map(|peer| within(PULL_TIMEOUT, peer.pull()))).await;
         let responding = succeeded(&peers, pulls, &mut missing);
-        let first_warning = self.check_first_credential(&command, min_copies)?;
-        let required = min_copies.unwrap_or(if self.expects_peers() { 2 } else { 1 });
-        let accepts_single_copy = required <= 1 && !command.is_revocation();
-        // A lone node that is waiting for its seeds cannot make a second copy.
-        let is_alone = first_warning.is_some() && peers.is_empty();
-        let min_copies = if is_alone { min_copies.unwrap_or(1) } else { required };
+        if may_start_store && let FirstChange::Rejected(reason) = self.join_gate.check_first_key() {
+            return Err(CommandError::Unavailable(format!(
+                "{reason}; `--min-copies 1` (API: `min_copies`) starts the store on this node"
+            )));
+        }
+        let min_copies = min_copies.unwrap_or(if self.expects_peers() { 2 } else { 1 });
+        let accepts_single_copy = min_copies <= 1 && !command.is_revocation();
         let has_too_few = responding.len() + 1 < min_copies;
         if has_too_few && !command.is_revocation() {
             return Err(too_few_copies("the change was not made", min_copies, &missing));
         }
 
         let mut warnings = warnings(&command, &self.node.config.snapshot());
-        warnings.extend(first_warning);
         let is_revocation = command.is_revocation();
         let is_token = matches!(command, Command::CreateToken(..));
         let outcome = match self.execute(command).await {
@@ -122,27 +128,6 @@ impl CredentialService {
             }
         };
         Err(too_few_copies(&summary, min_copies, &missing))
-    }
-
-    /// Returns a warning if `command` ends the node's wait for its seeds. Fails if the cluster probably
-    /// has entries that this node lacks, unless the caller allows a single copy.
-    fn check_first_credential(
-        &self,
-        command: &Command,
-        min_copies: Option<usize>,
-    ) -> Result<Option<String>, CommandError> {
-        if command.is_revocation() || matches!(command, Command::CreateToken(..)) {
-            return Ok(None);
-        }
-        match self.join_gate.check_first_change(Need::Credentials) {
-            FirstChange::Accepted(warning) => Ok(Some(warning)),
-            FirstChange::Rejected(reason) if min_copies.is_none_or(|copies| copies > 1) => {
-                Err(CommandError::Unavailable(format!(
-                    "{reason}; `--min-copies 1` (API: `min_copies`) starts the store on this node"
-                )))
-            }
-            FirstChange::Rejected(_) | FirstChange::Ordinary => Ok(None),
-        }
     }
 
     /// Applies `command` in memory, and emits its event.

@@ -1,5 +1,6 @@
 //! Connects the [`JoinMachine`] to the running node.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,6 +22,8 @@ use crate::storage::state_owner::StateOwner;
 
 /// Covers the first round of handshakes, even if a peer is silent.
 const FIRST_RESULT_TIMEOUT: Duration = Duration::from_secs(10);
+/// A seed that has just started is queried again within this time.
+const SILENT_SEED_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(crate) struct JoinGate {
@@ -71,23 +74,66 @@ impl JoinGate {
         (!is_open).then(|| obstacle.to_string())
     }
 
-    /// Delays a change that would create the state for `need` until the gossip keys have been tested.
-    /// A script can make that change as soon as the node has started.
-    pub(crate) async fn delay_first_change(&self, need: Need) {
-        let deadline = time::now() + FIRST_RESULT_TIMEOUT;
-        while self.need() == Some(need)
-            && self.obstacles().contains(&Obstacle::TestingKeys)
-            && time::now() < deadline
-        {
+    /// Delays a first change until the seeds have had time to respond. A script can make that change
+    /// as soon as it has started the nodes.
+    pub(crate) async fn delay_first_change(&self) {
+        let started = time::now();
+        loop {
+            let obstacles = self.obstacles();
+            let limit = obstacles.iter().filter_map(|obstacle| match obstacle {
+                Obstacle::TestingKeys if self.need().is_some() => Some(FIRST_RESULT_TIMEOUT),
+                Obstacle::Wait(_, Finding::Pending | Finding::Silent(_)) => {
+                    Some(SILENT_SEED_TIMEOUT)
+                }
+                _ => None,
+            });
+            if limit.max().is_none_or(|limit| time::now() >= started + limit) {
+                return;
+            }
             sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Evaluates a change that creates the state for `need`. The caller must first try to fetch
-    /// that state from the members.
-    pub(crate) fn check_first_change(&self, need: Need) -> FirstChange {
-        let facts = Facts { need: self.need(), ..self.facts() };
-        self.machine.lock().first_change(need, &facts)
+    /// Evaluates a new API key. The caller must first try to fetch the keys from the members.
+    pub(crate) fn check_first_key(&self) -> FirstChange {
+        if self.credentials.is_filled() {
+            return FirstChange::Ordinary;
+        }
+        self.check_first_change(Need::Credentials)
+    }
+
+    /// Evaluates an apply on a node that has found no revision among the members.
+    pub(crate) async fn check_first_apply(&self) -> FirstChange {
+        let change = self.check_first_change(Need::Rules);
+        if matches!(change, FirstChange::Rejected(_)) {
+            return change;
+        }
+        // The survey may have ended long ago, and it omits a node with rules in its own file.
+        let (plan, unknown) = (self.node.config.plan(), self.unknown_seeds());
+        let (Some(client), Some(settings)) = (&self.client, &plan.cluster) else { return change };
+        match FirstChange::after(&client.query_rules_among(&settings.peers, &unknown).await) {
+            FirstChange::Ordinary => change,
+            rejection => rejection,
+        }
+    }
+
+    /// Why this node must not accept a first revision from a peer, which may list other seeds.
+    pub(crate) fn first_revision_objection(&self) -> Option<String> {
+        let (Finding::Silent(mut seeds) | Finding::HasState(mut seeds)) =
+            self.machine.lock().reports.finding(Need::Rules)
+        else {
+            return None;
+        };
+        // The coordinator has queried the members.
+        let unknown = Vec::from_iter(self.unknown_seeds().iter().map(ToString::to_string));
+        seeds.retain(|seed| unknown.contains(seed));
+        (!seeds.is_empty() && self.node.phase.is_awaiting_state()).then(|| {
+            format!(
+                "it is waiting for its seeds ({}), which may have the cluster's rules; retry when \
+                 they have joined, or use `--force` to start a separate history",
+                seeds.join(", ")
+            )
+        })
     }
 
     /// Stops waiting for silent seeds, because this node has taken part in a cluster's first apply.
@@ -140,6 +186,17 @@ impl JoinGate {
         if let Some(dir) = plan.and_then(|plan| plan.state_dir.clone()) {
             marker::remove(dir).await;
         }
+    }
+
+    fn check_first_change(&self, need: Need) -> FirstChange {
+        let facts = Facts { need: self.need(), ..self.facts() };
+        self.machine.lock().first_change(need, &facts)
+    }
+
+    /// The seeds that gossip contacts, and that are neither members in any state nor forgotten.
+    fn unknown_seeds(&self) -> Vec<SocketAddr> {
+        let absent = self.node.cluster.iter().flat_map(|cluster| cluster.absent_peers());
+        absent.filter(|peer| !peer.failed).map(|peer| peer.address).collect()
     }
 
     /// The state that the node lacks now.

@@ -69,7 +69,7 @@ pub(super) enum Obstacle {
 pub(crate) enum FirstChange {
     /// The change does not start a cluster's state, so the usual rules apply.
     Ordinary,
-    /// The change starts the state without the absent nodes. The text is a warning.
+    /// The change starts the state although no peer has confirmed that. The text is a warning.
     Accepted(String),
     /// The cluster may have state that this node lacks. The text is the reason.
     Rejected(String),
@@ -92,7 +92,7 @@ impl JoinMachine {
         obstacles
     }
 
-    pub(super) fn key_obstacle(&self, facts: &Facts) -> Option<Obstacle> {
+    fn key_obstacle(&self, facts: &Facts) -> Option<Obstacle> {
         if facts.ready_when_locked_out || facts.are_keys_confirmed() {
             return None;
         }
@@ -132,33 +132,31 @@ impl JoinMachine {
         self.reports.finding(need) == Finding::Empty && (is_late || facts.is_confirmed(need))
     }
 
-    /// Evaluates a change that creates the state for `need`.
+    /// Evaluates a change that creates the state for `need`. On a node that has missed its cluster,
+    /// such a change would start a second cluster.
     pub(super) fn first_change(&self, need: Need, facts: &Facts) -> FirstChange {
-        if facts.need != Some(need) {
-            return FirstChange::Ordinary;
-        }
-        let warning = match self.reports.finding(need) {
-            Finding::HasState(seeds) if facts.is_waiting => {
-                return FirstChange::Rejected(format!(
-                    "this node has not received the existing state from {} yet; retry when it is ready",
-                    list(&seeds)
-                ));
-            }
-            Finding::Silent(seeds) if facts.is_waiting => format!(
-                "this node has stopped waiting for {}; the state of a silent seed can conflict \
-                 with this change",
-                list(&seeds)
-            ),
-            // The seeds are names that do not exist, or the wait has ended without members.
-            Finding::Empty if !facts.is_waiting && !facts.is_confirmed(need) => {
-                "no peer has confirmed that the cluster is new".to_owned()
-            }
+        // A node that waits for its rules has not queried the seeds for credentials yet.
+        let lacking = match facts.need {
+            Some(Need::Rules) if facts.is_waiting => Need::Rules,
+            Some(lacking) if lacking == need => need,
             _ => return FirstChange::Ordinary,
         };
+        let finding = self.reports.finding(lacking);
+        let change = if facts.is_waiting {
+            FirstChange::after(&finding)
+        } else if finding == Finding::Empty && !facts.is_confirmed(lacking) {
+            // The seeds are names that do not exist, or the wait has ended without members.
+            FirstChange::Accepted("no peer has confirmed that the cluster is new".to_owned())
+        } else {
+            FirstChange::Ordinary
+        };
+        if change == FirstChange::Ordinary || matches!(finding, Finding::HasState(_)) {
+            return change;
+        }
         // The seeds of a locked-out node are silent although they are running.
-        match self.key_obstacle(facts).or_else(|| self.seed_lockout(need, facts)) {
+        match self.key_obstacle(facts).or_else(|| self.seed_lockout(lacking, facts)) {
             Some(obstacle) => FirstChange::Rejected(format!("this node is not ready: {obstacle}")),
-            None => FirstChange::Accepted(warning),
+            None => change,
         }
     }
 
@@ -166,6 +164,28 @@ impl JoinMachine {
         let seeds = self.reports.names_with(Report::Rejected);
         let is_locked_out = !seeds.is_empty() && !facts.ready_when_locked_out;
         is_locked_out.then_some(Obstacle::LockedOutBySeeds(need, seeds))
+    }
+}
+
+impl FirstChange {
+    /// Rejects the change unless every seed has reported that it has no state.
+    pub(super) fn after(finding: &Finding) -> FirstChange {
+        FirstChange::Rejected(match finding {
+            Finding::Empty => return FirstChange::Ordinary,
+            Finding::Pending => {
+                "this node has not resolved `cluster.peers` yet; check its DNS and retry".to_owned()
+            }
+            Finding::HasState(seeds) => format!(
+                "this node has not received the existing state from {} yet; retry when it is ready",
+                list(seeds)
+            ),
+            Finding::Silent(seeds) => format!(
+                "this node has no response from {}, so the change could start a second cluster; \
+                 start each missing seed and allow connections to it, or remove it from \
+                 `cluster.peers` and reload",
+                list(seeds)
+            ),
+        })
     }
 }
 
@@ -195,7 +215,7 @@ impl fmt::Display for Obstacle {
                 f,
                 "locked out: this node has {}, and its gossip key or label is rejected by {}; \
                  {KEY_HINT}; to proceed without a seed, {REMOVAL_HINT}",
-                describe(*need).0,
+                describe(*need),
                 list(seeds)
             ),
             Obstacle::Replaced(address) => write!(
@@ -213,7 +233,11 @@ impl fmt::Display for Obstacle {
 }
 
 fn describe_wait(need: Need, finding: &Finding) -> String {
-    let (subject, command) = describe(need);
+    let subject = describe(need);
+    let (command, force) = match need {
+        Need::Rules => ("tidegate apply", "--force"),
+        Need::Credentials => ("tidegate api-keys add", "--min-copies 1"),
+    };
     match finding {
         Finding::HasState(seeds) => format!(
             "{subject}: waiting to receive them from {}; `tidegate doctor` shows why a seed does \
@@ -222,7 +246,7 @@ fn describe_wait(need: Need, finding: &Finding) -> String {
         ),
         Finding::Silent(seeds) => format!(
             "{subject}: waiting for a response from {}; to proceed without a seed, {REMOVAL_HINT}, \
-             or run `{command}` to start a new cluster",
+             or run `{command} {force}` to start a new cluster",
             list(seeds)
         ),
         Finding::Pending | Finding::Empty => format!(
@@ -233,11 +257,10 @@ fn describe_wait(need: Need, finding: &Finding) -> String {
     }
 }
 
-/// Names the missing state, and the command that creates it.
-fn describe(need: Need) -> (&'static str, &'static str) {
+fn describe(need: Need) -> &'static str {
     match need {
-        Need::Rules => ("no rules", "tidegate apply"),
-        Need::Credentials => ("no API keys", "tidegate api-keys add"),
+        Need::Rules => "no rules",
+        Need::Credentials => "no API keys",
     }
 }
 

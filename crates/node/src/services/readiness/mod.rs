@@ -25,7 +25,6 @@ pub(crate) use self::machine::FirstChange;
 use self::machine::Obstacle;
 pub(crate) use self::marker::begin_wait;
 pub(crate) use self::seed_client::SeedClient;
-pub(crate) use self::seed_reports::Need;
 pub(crate) use self::service::SurveyService;
 use super::credentials::CredentialStore;
 use super::maintenance::Maintenance;

@@ -12,7 +12,7 @@ use tidegate_credentials::Heads;
 use tidegate_net::Resolver;
 use tidegate_net::resolver::interface_addresses;
 
-use super::seed_reports::{Need, Report};
+use super::seed_reports::{Finding, Need, Report, SeedReports};
 use super::survey::{Request, Response};
 use crate::peers::peer_calls::{PeerQuery, call_member, parse_envelope};
 use crate::peers::seeds::{STARTUP_LOOKUP_TIMEOUT, SeedList, Seeds};
@@ -52,6 +52,28 @@ impl SeedClient {
                 Response::Reported(subject, seed, self.query(subject.need, seed).await)
             }
         }
+    }
+
+    /// Queries once whether the `candidates` that `peers` lists have rules.
+    pub(super) async fn query_rules_among(
+        &self,
+        peers: &[Endpoint],
+        candidates: &[SocketAddr],
+    ) -> Finding {
+        if candidates.is_empty() {
+            return Finding::Empty;
+        }
+        let mut addresses = self.resolve(peers).await.addresses;
+        addresses.retain(|seed| candidates.contains(seed));
+        let mut reports = SeedReports::default();
+        reports.set_seeds(Need::Rules, SeedList { addresses, unresolved: Vec::new() }, |_| false);
+        let seeds = reports.unreported_seeds();
+        let queries = Vec::from_iter(seeds.iter().map(|seed| self.query(Need::Rules, *seed)));
+        let results = join_all(queries).await;
+        for (seed, report) in seeds.into_iter().zip(results) {
+            reports.record(seed, report);
+        }
+        reports.finding(Need::Rules)
     }
 
     async fn resolve(&self, peers: &[Endpoint]) -> SeedList {

@@ -7,7 +7,7 @@ use crate::peers::seeds::SeedList;
 
 /// The state that a node lacks. Rules come first, because they determine whether it needs a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Need {
+pub(super) enum Need {
     Rules,
     Credentials,
 }

@@ -1,5 +1,5 @@
 //! Ties a node's state to one cluster, so that a host that moves to another cluster brings no rules,
-//! overrides, usage, peers or certificates with it. `docs/internals/state-owner.md` has the rules.
+//! overrides, usage, peers or certificates with it. `docs/internals/joining.md` has the rules.
 
 mod archive;
 mod evidence;

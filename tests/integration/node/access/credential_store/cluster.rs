@@ -202,9 +202,7 @@ async fn empty_replacements_do_not_confirm_each_other() {
         site.wait_for(node, "GET status", "may be outdated").await;
         site.wait_for(node, "GET status", "no API keys: waiting for a response").await;
     }
-    let added = site.ok(2, ADD, json!({ "user": "globex" })).await;
-    assert!(added["warnings"].to_string().contains("stopped waiting for"), "{added}");
-    let new_key = added["key"].as_str().unwrap().to_owned();
+    let new_key = force_first_key(&site, 2, "globex").await;
     for node in [1, 2] {
         site.wait_until_ready(node).await;
         site.wait_for(node, "GET status", "may be outdated").await;
@@ -256,14 +254,14 @@ async fn node_that_has_found_no_keys_does_not_wait_again() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: a node searches for its peers"]
-async fn first_key_ends_the_wait_of_a_lone_node_for_good() {
+async fn forced_first_key_ends_the_wait_of_a_lone_node_for_good() {
     let mut site = Site::start(2, KEY_RULE).await;
     site.stop_node(0).await;
     site.stop_node(1).await;
     fs::remove_dir_all(site.path("state1")).unwrap();
     site.launch_node(1).await;
     site.wait_for(1, "GET status", "no API keys: waiting for a response").await;
-    let key = site.sign_up(1, "acme").await;
+    let key = force_first_key(&site, 1, "acme").await;
     site.wait_until_ready(1).await;
 
     site.stop_node(1).await;
@@ -307,8 +305,7 @@ async fn admin_token_does_not_end_the_wait_for_keys() {
     site.launch_node(1).await;
     site.wait_for(1, "GET status", "no API keys: waiting for a response").await;
     site.ok(1, "POST tokens?min_copies=1", json!({ "name": "ci", "role": "admin" })).await;
-    let added = site.ok(1, ADD, json!({ "user": "acme" })).await;
-    assert!(added["warnings"].to_string().contains("stopped waiting for"), "{added}");
+    force_first_key(&site, 1, "acme").await;
     site.wait_until_ready(1).await;
 }
 
@@ -335,4 +332,14 @@ async fn new_nodes_with_a_rejected_key_need_an_override_for_a_first_key() {
     assert!(status == 503 && response.to_string().contains("locked out"), "{response}");
     site.ok(2, &format!("{ADD}&min_copies=1"), user()).await;
     site.wait_until_ready(2).await;
+}
+
+/// Checks that a silent seed blocks the first key on `node`, and then forces that key.
+async fn force_first_key(site: &Site, node: usize, user: &str) -> String {
+    let (status, response) = site.call(node, ADMIN_TOKEN, ADD, json!({ "user": user })).await;
+    let error = response.to_string();
+    assert!(status == 503 && error.contains("no response from 127."), "{error}");
+    assert!(error.contains("--min-copies 1"), "{error}");
+    let added = site.ok(node, &format!("{ADD}&min_copies=1"), json!({ "user": user })).await;
+    added["key"].as_str().unwrap().to_owned()
 }
