@@ -10,6 +10,8 @@ mod marker;
 mod seed_client;
 mod seed_reports;
 mod service;
+#[cfg(test)]
+mod simulation;
 mod survey;
 
 use std::sync::Arc;

@@ -27,13 +27,16 @@ use tidegate_cluster::{ClusterPlan, Quarantine};
 use tidegate_config::Plan;
 use tidegate_net::Resolver;
 
-use self::evidence::{Doubt, Evidence};
+use self::evidence::Doubt;
+pub(crate) use self::evidence::Evidence;
 pub(crate) use self::monitor::OwnerService;
 pub(crate) use self::origin::Origin;
 pub use self::origin::reencode_restore_marker;
-use self::ownership::Ownership;
+#[cfg(test)]
+pub(crate) use self::ownership::LocalNode;
+pub(crate) use self::ownership::Ownership;
 pub(crate) use self::record::OwnerRecord;
-use self::standing::Standing;
+pub(crate) use self::standing::Standing;
 use crate::change::shared_config::stored_revisions;
 use crate::peers::seeds::{STARTUP_LOOKUP_TIMEOUT, Seeds};
 use crate::storage::registry::INVITED;

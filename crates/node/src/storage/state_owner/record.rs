@@ -84,7 +84,7 @@ impl OwnerRecord {
         self.origin.clone().or_else(|| Origin::from_marker(self.previous_keys.as_deref()?))
     }
 
-    pub(super) fn set_origin(&mut self, origin: Origin) {
+    pub(crate) fn set_origin(&mut self, origin: Origin) {
         // The hash of a previous key file keeps other clusters apart just as well.
         if !is_key_file(self.previous_keys.as_deref()) {
             self.previous_keys = Some(origin.marker());
@@ -110,7 +110,7 @@ impl OwnerRecord {
 
     /// The record for the same state under the settings of `fresh`. Changes accumulate until the
     /// state is verified, so a move in several steps equals a move in one.
-    pub(super) fn with_settings_of(&self, fresh: &OwnerRecord) -> OwnerRecord {
+    pub(crate) fn with_settings_of(&self, fresh: &OwnerRecord) -> OwnerRecord {
         // `keys` is set if the key file has changed, and `seeds` if a seed has been added.
         let keys = self.salt_hash != fresh.salt_hash;
         let seeds = !fresh.seeds.is_subset(&self.seeds);
@@ -136,14 +136,14 @@ impl OwnerRecord {
     }
 
     /// Records that this node receives the state of `source`, so that both evaluate peers alike.
-    pub(super) fn inherit(&mut self, source: &Evidence, unix_ms: u64) {
+    pub(crate) fn inherit(&mut self, source: &Evidence, unix_ms: u64) {
         self.since_ms = unix_ms.saturating_sub(source.age_ms);
         self.earlier_ms = source.earlier_ms;
         self.previous_keys.clone_from(&source.previous_keys);
     }
 
     /// The nodes that are admitted without a query.
-    pub(super) fn trusted_nodes(&self) -> BTreeSet<NodeId> {
+    pub(crate) fn trusted_nodes(&self) -> BTreeSet<NodeId> {
         &self.nodes - &self.unchecked
     }
 

@@ -20,7 +20,7 @@ pub(crate) enum Standing {
 }
 
 impl Standing {
-    pub(super) fn start(&mut self, now: Instant) {
+    pub(crate) fn start(&mut self, now: Instant) {
         if *self == Standing::Created {
             *self = Standing::Starting(now + STARTUP_PERIOD);
         }
