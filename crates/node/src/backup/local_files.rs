@@ -67,6 +67,8 @@ pub(super) fn is_copied(path: &Path) -> bool {
 /// The item that a backup may lack in part, if `name` is its damaged file.
 fn incomplete_item(name: &Path, recovered: Option<&Item>) -> Option<&'static Item> {
     match registry::classify(name.to_str()?)? {
+        // A backup exports these overrides together with the others.
+        Entry::Damaged(item) if *item == registry::RECENT_OVERRIDES => Some(item),
         Entry::Damaged(item) if item.backup != Backup::Omit && recovered != Some(item) => {
             Some(item)
         }

@@ -168,24 +168,25 @@ impl StateDir {
         self.state_file.is_lost()
     }
 
-    /// Returns the saved state, if there is a valid one. An unreadable file is moved aside.
+    /// Returns the saved state, if there is a valid one. Unreadable files are moved aside.
     pub fn read(&self) -> Option<SavedState> {
-        let file = self.path.join(STATE_FILE);
-        let text = match read_bounded(&file) {
-            Ok(text) => text,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return None,
-            Err(error) => {
-                self.quarantine_file(&error.to_string());
+        let (file, recent_file) = (self.path.join(STATE_FILE), self.path.join(RECENT_FILE));
+        let saved = match read_file(&file) {
+            Ok(saved) => saved?,
+            Err(reason) => {
+                quarantine(&file, &reason, "a new node ID and empty state");
+                // The next write would delete the latest overrides.
+                if recent_file.exists() {
+                    quarantine(&recent_file, "it extends a damaged file", "no overrides");
+                }
                 return None;
             }
         };
-        match SavedState::decode(&text) {
-            Ok(saved) => Some(saved.with_recent(read_valid(&self.path.join(RECENT_FILE)))),
-            Err(reason) => {
-                self.quarantine_file(&reason);
-                None
-            }
-        }
+        let recent = read_file(&recent_file).unwrap_or_else(|reason| {
+            quarantine(&recent_file, &reason, "the earlier overrides");
+            None
+        });
+        Some(saved.with_recent(recent))
     }
 
     /// Returns the valid state in the directory at `path`, without locking or changing anything.
@@ -200,18 +201,6 @@ impl StateDir {
         // Every member of a cluster saves a generation.
         read_valid(&path.join(STATE_FILE))
             .is_some_and(|saved| saved.state.is_standalone && saved.state.generation == 0)
-    }
-
-    /// Renames an unreadable state file so that it can be inspected, and logs the `reason`.
-    fn quarantine_file(&self, reason: &str) {
-        let file = self.path.join(STATE_FILE);
-        let outcome = set_aside(&file);
-        tracing::error!(
-            target: LOG_TARGET,
-            "cannot load the state file {}: {reason}; {outcome}; starting with a new node ID and \
-             empty state",
-            file.display()
-        );
     }
 
     /// Replaces the file.
@@ -248,7 +237,27 @@ fn private_file_options() -> OpenOptions {
 }
 
 fn read_valid(file: &Path) -> Option<SavedState> {
-    SavedState::decode(&read_bounded(file).ok()?).ok()
+    read_file(file).ok()?
+}
+
+/// Returns `None` if the file does not exist, and the reason if it is unreadable.
+fn read_file(file: &Path) -> Result<Option<SavedState>, String> {
+    match read_bounded(file) {
+        Ok(text) => SavedState::decode(&text).map(Some),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error.to_string()),
+    }
+}
+
+/// Renames an unreadable `file`, so that it is reported and can be inspected. `remainder` describes
+/// the state that the node still has.
+fn quarantine(file: &Path, reason: &str, remainder: &str) {
+    let outcome = set_aside(file);
+    tracing::error!(
+        target: LOG_TARGET,
+        "cannot load the state file {}: {reason}; {outcome}; starting with {remainder}",
+        file.display()
+    );
 }
 
 fn read_bounded(file: &Path) -> io::Result<Vec<u8>> {

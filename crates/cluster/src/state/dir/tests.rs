@@ -49,6 +49,18 @@ fn directory_lock_excludes_second_node() {
 }
 
 #[test]
+fn corrupt_recent_file_is_moved_aside() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let dir = StateDir::open(temp_dir.path()).unwrap();
+    dir.write(&sample_state()).unwrap();
+    fs::write(temp_dir.path().join(RECENT_FILE), "{").unwrap();
+    assert_eq!(dir.read(), Some(sample_state()));
+    dir.write(&sample_state()).unwrap();
+    let files = file_names(temp_dir.path());
+    assert!(files.last().unwrap().starts_with("state.json.recent.damaged-"), "{files:?}");
+}
+
+#[test]
 fn corrupt_file_is_moved_aside_and_ignored() {
     let valid = String::from_utf8(encode(&sample_state()).unwrap()).unwrap();
     for corrupt in [

@@ -54,7 +54,7 @@ pub const RECENT_OVERRIDES: Item = Item {
     contents: "the latest overrides",
     scope: Scope::Cluster,
     repair: Repair::Never,
-    damage: Damage::Discard,
+    damage: Damage::SetAside,
     backup: Backup::Omit,
 };
 
