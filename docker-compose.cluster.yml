@@ -27,8 +27,6 @@ x-image: &image
 
 x-node: &node
   <<: *image
-  # Mount the directory: editors replace files, and a mount of a single file would keep the old version.
-  volumes: ["./cluster-configs:/etc/tidegate:ro", "secrets:/run/secrets:ro"]
   depends_on:
     secrets: { condition: service_completed_successfully }
   # For `exec node1 /tidegate …`.
@@ -66,14 +64,18 @@ services:
   node1:
     <<: *node
     command: ["run", "--config", "/etc/tidegate/node1.yaml"]
+    # Mount the directory: editors replace files, and a mount of a single file would keep the old version.
+    volumes: ["./cluster-configs:/etc/tidegate:ro", "secrets:/run/secrets:ro", "state1:/var/lib/tidegate"]
     ports: ["127.0.0.1:${NODE1_PORT:-8081}:8080", "127.0.0.1:${NODE1_HTTP_PORT:-8091}:8088", "127.0.0.1:${NODE1_ADMIN_PORT:-9901}:9900"]
   node2:
     <<: *node
     command: ["run", "--config", "/etc/tidegate/node2.yaml"]
+    volumes: ["./cluster-configs:/etc/tidegate:ro", "secrets:/run/secrets:ro", "state2:/var/lib/tidegate"]
     ports: ["127.0.0.1:${NODE2_PORT:-8082}:8080", "127.0.0.1:${NODE2_HTTP_PORT:-8092}:8088", "127.0.0.1:${NODE2_ADMIN_PORT:-9902}:9900"]
   node3:
     <<: *node
     command: ["run", "--config", "/etc/tidegate/node3.yaml"]
+    volumes: ["./cluster-configs:/etc/tidegate:ro", "secrets:/run/secrets:ro", "state3:/var/lib/tidegate"]
     ports: ["127.0.0.1:${NODE3_PORT:-8083}:8080", "127.0.0.1:${NODE3_HTTP_PORT:-8093}:8088", "127.0.0.1:${NODE3_ADMIN_PORT:-9903}:9900"]
 
   backend1:
@@ -88,6 +90,9 @@ services:
 
 volumes:
   secrets:
+  state1:
+  state2:
+  state3:
 
 networks:
   private:

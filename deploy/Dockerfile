@@ -66,8 +66,10 @@ COPY --from=builder /tidegate /tidegate
 # newer one.
 COPY --from=builder /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/ca-certificates.crt
 
-# For `state_dir`. A named volume that is mounted here gets this owner, so the node can write to it.
+# The default state directory. A new volume gets this owner, so the node can write to it.
 COPY --from=builder --chown=65532:65532 /state /var/lib/tidegate
+ENV STATE_DIRECTORY=/var/lib/tidegate
+VOLUME /var/lib/tidegate
 
 # An unprivileged numeric user, because the image has no /etc/passwd.
 USER 65532:65532

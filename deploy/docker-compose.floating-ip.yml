@@ -12,6 +12,18 @@ x-floating-ip: &floating-ip
   environment: { FLOATING_IP: 172.30.77.100 }
 
 services:
-  node1: *floating-ip
-  node2: *floating-ip
-  node3: *floating-ip
+  node1:
+    <<: *floating-ip
+    volumes: ["root-state1:/var/lib/tidegate"]
+  node2:
+    <<: *floating-ip
+    volumes: ["root-state2:/var/lib/tidegate"]
+  node3:
+    <<: *floating-ip
+    volumes: ["root-state3:/var/lib/tidegate"]
+
+# The unprivileged nodes could not read the files that root writes.
+volumes:
+  root-state1:
+  root-state2:
+  root-state3:

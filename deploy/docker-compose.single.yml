@@ -27,7 +27,7 @@ services:
       args: { BUILD_PROFILE: release }
     command: ["run", "--config", "/etc/tidegate/single.yaml"]
     # Mount the directory: editors replace files, and a mount of a single file would keep the old version.
-    volumes: ["../cluster-configs:/etc/tidegate:ro"]
+    volumes: ["../cluster-configs:/etc/tidegate:ro", "state:/var/lib/tidegate"]
     ports: ["127.0.0.1:${NODE_PORT:-8080}:8080"]
     # Must exceed drain_delay plus shutdown_timeout, or the graceful shutdown is cut short.
     stop_grace_period: 40s
@@ -41,3 +41,6 @@ services:
   backend3:
     <<: *backend
     command: ["backend-server", "--http", "--listen", "0.0.0.0:8081", "--name", "backend3"]
+
+volumes:
+  state:

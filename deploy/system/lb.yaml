@@ -26,6 +26,5 @@ rules:
 # cluster:
 #   enabled: true
 #   bind_addr: "0.0.0.0:9090"
-#   state_dir: /var/lib/tidegate
 #   peers: ["10.0.0.2:9090"]
 #   keys_file: cluster.keys

@@ -2,12 +2,16 @@
 //! locally from tests/e2e/base-images.
 
 use std::fs::Permissions;
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{PermissionsExt as _, chown};
 use std::process::Command;
 use std::time::Duration;
 
+use super::state::{assert_state_survives, readme_example};
 use crate::harness::certs::Certs;
-use crate::harness::{Requirement, acquire_permit, repo_root, report, run, wait_until};
+use crate::harness::host::Host;
+use crate::harness::{
+    Requirement, acquire_permit, repo_root, report, run, static_binary, wait_until,
+};
 use crate::protocols::http3::{NGTCP2, download};
 
 const IMAGE: &str = "tidegate:e2e-multistage";
@@ -22,12 +26,16 @@ const HTTP3_RULE: &str = "
 ";
 
 /// Removes the container and image on drop. The layers stay in the build cache.
-struct ImageGuard;
+struct ImageGuard {
+    image: &'static str,
+    container: &'static str,
+}
 
 impl Drop for ImageGuard {
     fn drop(&mut self) {
-        let _ = Command::new("docker").args(["rm", "--force", CONTAINER]).output();
-        let _ = Command::new("docker").args(["rmi", "--force", IMAGE]).output();
+        let _ =
+            Command::new("docker").args(["rm", "--force", "--volumes", self.container]).output();
+        let _ = Command::new("docker").args(["rmi", "--force", self.image]).output();
     }
 }
 
@@ -46,7 +54,7 @@ fn dockerfile_builds_small_healthy_non_root_image() {
         NGTCP2,
     ];
     let Some(_permit) = acquire_permit(&requirements) else { return };
-    let _guard = ImageGuard;
+    let _guard = ImageGuard { image: IMAGE, container: CONTAINER };
     let base_images_script = repo_root().join("tests/e2e/base-images");
     run(&mut Command::new(&base_images_script), Duration::from_secs(300));
     let start = std::time::Instant::now();
@@ -108,4 +116,51 @@ fn dockerfile_builds_small_healthy_non_root_image() {
     docker(&["stop", "--time", "20", CONTAINER], 40);
     let code = docker(&["inspect", "--format", "{{.State.ExitCode}}", CONTAINER], 20);
     assert_eq!(code.trim(), "0", "docker stop drains");
+    docker(&["rm", "--volumes", CONTAINER], 20);
+    check_readme_example(IMAGE, CONTAINER);
+}
+
+#[test]
+#[ignore = "release: needs docker, root and a static binary"]
+fn local_image_keeps_a_quota_and_a_ban() {
+    let requirements = [Requirement::Root, Requirement::Docker, Requirement::StaticBinary];
+    let Some(_permit) = acquire_permit(&requirements) else { return };
+    let (image, container) = ("tidegate:e2e-state", "tidegate-e2e-state");
+    let _guard = ImageGuard { image, container };
+    let context = tempfile::tempdir().unwrap();
+    std::fs::copy(static_binary(), context.path().join("tidegate")).unwrap();
+    let file = repo_root().join("deploy/Dockerfile.local");
+    let [file, context] = [&*file, context.path()].map(|path| path.to_str().unwrap());
+    docker(&["build", "--file", file, "--tag", image, context], 300);
+    check_readme_example(image, container);
+}
+
+/// A read-only container without a named volume keeps its state through a restart.
+fn check_readme_example(image: &str, container: &str) {
+    let (dir, listen) = (tempfile::tempdir().unwrap(), ([127, 0, 0, 1], 8080).into());
+    std::fs::write(dir.path().join("lb.yaml"), readme_example(listen, &[])).unwrap();
+    chown(dir.path(), Some(65532), None).unwrap();
+    let volume = format!("{}:/etc/tidegate", dir.path().display());
+    let generate = ["keys", "generate", "--file", "/etc/tidegate/cluster.keys"];
+    docker(&[&["run", "--rm", "--volume", &volume, image][..], &generate].concat(), 30);
+    let options = ["--read-only", "--network", "none", "--volume", &format!("{volume}:ro")];
+    docker(&[&["run", "--detach", "--name", container][..], &options, &[image]].concat(), 30);
+
+    let inspect =
+        |format| docker(&["inspect", "--format", format, container], 20).trim().to_owned();
+    let wait_ready = || {
+        wait_until("Docker reports the container healthy", Duration::from_secs(120), || {
+            (inspect("{{.State.Health.Status}}") == "healthy").then_some(())
+        });
+    };
+    // Each start creates another network namespace.
+    let host = || Host::from_netns(format!("/proc/{}/ns/net", inspect("{{.State.Pid}}")));
+    let cli = |line: &str| {
+        docker(&[vec!["exec", container, "/tidegate"], line.split(' ').collect()].concat(), 30)
+    };
+    wait_ready();
+    assert_state_survives((host, listen), cli, || {
+        docker(&["restart", container], 60);
+        wait_ready();
+    });
 }

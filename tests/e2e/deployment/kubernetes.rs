@@ -113,7 +113,7 @@ impl Pods {
     }
 
     fn remove_all(&self) {
-        let rm_args = [&["rm", "--force", BACKEND][..], &PODS].concat();
+        let rm_args = [&["rm", "--force", "--volumes", BACKEND][..], &PODS].concat();
         let _ = Command::new("docker").args(rm_args).output();
         let _ = Command::new("docker").args(["network", "rm", NETWORK]).output();
     }

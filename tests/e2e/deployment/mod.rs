@@ -6,3 +6,4 @@ mod kubernetes;
 mod release;
 mod sandbox;
 mod service;
+mod state;

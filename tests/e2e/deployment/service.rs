@@ -3,6 +3,7 @@
 
 use std::process::Command;
 
+use super::state::{assert_state_survives, readme_example};
 use crate::harness::certs::Certs;
 use crate::harness::host::Host;
 use crate::harness::systemd::{COMMAND_TIMEOUT, SystemdContainer, SystemdImage, build_package};
@@ -51,6 +52,7 @@ fn packages_work_from_install_to_purge() {
     let exposure = security_report.split_whitespace().find_map(|word| word.parse::<f32>().ok());
     assert!(exposure.is_some_and(|exposure| exposure <= MAX_EXPOSURE), "{security_report}");
 
+    check_readme_example(&container);
     check_cluster_join(&container);
     check_config_errors(&container);
     check_manual_commands(&container);
@@ -63,6 +65,32 @@ fn packages_work_from_install_to_purge() {
     check_tarball_install(&container);
     check_http3(&container);
     check_tarball_uninstall(&container);
+}
+
+/// The service saves its state without a setting, and commands outside the service find that state.
+fn check_readme_example(container: &SystemdContainer) {
+    let listen = ([127, 0, 0, 1], 8080).into();
+    let example = readme_example(listen, &[]);
+    let restart = || {
+        container.exec("systemctl restart tidegate");
+        container.wait_until("the node is ready", "tidegate health");
+    };
+    container.exec(&format!(
+        "cd /etc/tidegate; cp -p lb.yaml /root/packaged.yaml; echo '{example}' > lb.yaml
+         tidegate keys generate --file cluster.keys; chown tidegate cluster.keys
+         tidegate check --as tidegate lb.yaml"
+    ));
+    restart();
+    let host = || Host::from_netns(container.network_namespace());
+    let cli = |line: &str| container.exec(&format!("tidegate {line}"));
+    assert_state_survives((host, listen), cli, restart);
+    assert!(cli(&format!("config show {CONFIG}")).contains("/var/lib/tidegate"));
+    container.exec("test ! -e /etc/tidegate/lb.state");
+    container.exec(
+        "systemctl stop tidegate
+         cd /etc/tidegate; rm -r cluster.keys /var/lib/tidegate; cp -p /root/packaged.yaml lb.yaml",
+    );
+    restart();
 }
 
 /// Runs the commands in docs/install.md that join a cluster. Here, the seed runs on the same host.

@@ -104,6 +104,12 @@ impl Node {
         self.relaunch_with(Command::new(binary()));
     }
 
+    /// Like [`Node::relaunch`], but keeps the default state directory.
+    pub(crate) fn restart(&mut self) {
+        self.kill();
+        self.child = spawn(&self.host, &self.directory);
+    }
+
     /// Like [`Node::relaunch`], inside the cgroup with the directory `cgroup`.
     pub(crate) fn relaunch_in_cgroup(&mut self, cgroup: &Path) {
         let mut shell = Command::new("sh");

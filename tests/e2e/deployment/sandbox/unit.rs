@@ -67,10 +67,12 @@ impl Unit {
         command.split_whitespace().map(relocate).collect()
     }
 
-    /// The variables of the `Environment=` settings, whose values are paths.
+    /// The variables of the `Environment=` and `StateDirectory=` settings, whose values are paths.
     pub(super) fn environment(&self) -> impl Iterator<Item = (&str, String)> {
         let variables = self.values("Environment").filter_map(|setting| setting.split_once('='));
-        variables.map(|(name, path)| (name, format!("{}{path}", self.root)))
+        let [state_dir, ..] = self.writable_dirs();
+        let variables = variables.map(|(name, path)| (name, format!("{}{path}", self.root)));
+        variables.chain([("STATE_DIRECTORY", state_dir)])
     }
 
     /// The names of the unit's `Exec…=` settings.
