@@ -5,6 +5,7 @@ import http.client
 import os
 import resource
 import secrets
+import shutil
 import signal
 import socket
 import subprocess
@@ -135,6 +136,8 @@ def run_server(log_file: Path, *command: str | Path, new_session: bool = True) -
 
 @contextlib.contextmanager
 def run_node(binary: Path, file: Path, admin_port: int, wait: bool = True) -> Iterator[Node]:
+    # An earlier node with the same name must not pass on its usage and its peers.
+    shutil.rmtree(file.with_suffix(".state"), ignore_errors=True)
     with run_server(file.with_suffix(".log"), binary, "run", file) as server:
         node = Node(server.process, admin_port)
         if wait:

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf, absolute};
 use crate::file::File;
 use crate::pipe::is_pipe;
 use crate::plan::Plan;
+pub use crate::written::StateDirFailure;
 
 /// The configuration directory of the packaged service.
 pub const PACKAGE_CONFIG_DIR: &str = "/etc/tidegate";
@@ -48,14 +49,14 @@ impl Plan {
     }
 
     /// Why the node runs without its default state directory, if it does.
-    pub fn state_dir_failure(&self) -> Option<&str> {
-        self.written.state_dir_failure.as_deref()
+    pub fn state_dir_failure(&self) -> Option<&StateDirFailure> {
+        self.written.state_dir_failure.as_ref()
     }
 
     /// Removes the default state directory, which the node cannot use because of `failure`.
-    pub fn give_up_default_state_dir(&mut self, failure: &str) {
+    pub fn give_up_default_state_dir(&mut self, failure: StateDirFailure) {
         self.replace_default_state_dir(None);
-        self.written.state_dir_failure = Some(failure.into());
+        self.written.state_dir_failure = Some(failure);
     }
 
     /// Replaces the default state directory with [`default_of_service`], for a command that inspects

@@ -38,7 +38,16 @@ pub struct PlanSource {
     route_locations: Arc<HashMap<RuleName, String>>,
     pub(crate) unsafe_settings: ConfigErrors,
     /// Why the node runs without its default state directory.
-    pub(crate) state_dir_failure: Option<Arc<str>>,
+    pub(crate) state_dir_failure: Option<StateDirFailure>,
+}
+
+/// Why a node cannot use its default state directory.
+#[derive(Clone, Debug)]
+pub struct StateDirFailure {
+    /// A sentence that names the directory and the cause.
+    pub reason: String,
+    /// Whether the directory may contain state that no running node uses.
+    pub hides_state: bool,
 }
 
 /// The source of a plan, in a form from which another process on this host can load it.

@@ -69,7 +69,7 @@ const KNOWN: &[(&str, Trigger, &str)] = &[
         backup; raise `max_connections`, or add `backend_queue`"),
     ("proxy_next_upstream_timeout", Unless("0"), "only `retries.attempts` and the retry budget limit retries"),
     ("load-server-state-from-file server-state-file-name", Always,
-        "set `state_dir` to keep drains and weights across restarts"),
+        "tidegate keeps drains and weights in its own state directory"),
     ("email-alert", Always, "tidegate sends no mail; use the alert rules for Prometheus"),
     ("mirror", Always,
         "copies have the headers of the primary request, without credentials unless you set \

@@ -2,6 +2,7 @@
 
 mod overdue_crl;
 mod saved_copies;
+mod state_dir;
 mod unsafe_settings;
 
 use std::fs;
@@ -111,6 +112,7 @@ fn healthy_start_and_status_show_what_the_node_serves() {
         let text = format!(
             "admin: {{ listen: \"127.0.0.1:{admin}\" }}
 log: {{ level: {level} }}
+state_dir: none
 rules: [{{ name: web, listen: \"127.0.0.1:{listen}\", backends: [\"{}\"] }}]
 ",
             backend.local_addr().unwrap()

@@ -9,14 +9,17 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::Duration;
 
+use tidegate_admin::api_types::ProblemKind;
 use tidegate_base::common::whole_file::{self, Access};
 use tidegate_cluster::state::StateDir;
-use tidegate_config::{Plan, state_dir};
+use tidegate_config::Plan;
+use tidegate_config::state_dir::{self, StateDirFailure};
 use tidegate_net::is_writable;
 use tokio::time::sleep;
 
-use super::registry::GIT_IGNORE;
+use super::registry::{GIT_IGNORE, NODE_STATE};
 use super::state_file::create_dir;
+use crate::admin::problems::ProblemCause;
 use crate::change::warnings::LimitSummary;
 use crate::services::credentials::uses_store;
 
@@ -24,6 +27,7 @@ const LOG_TARGET: &str = "tidegate::node::state_file";
 
 /// A restart must not restore a quota whose window has at least this length.
 const MIN_SAVED_WINDOW_MS: u64 = 3_600_000;
+const IN_USE: &str = "is used by another running node";
 /// A node that has just been stopped may hold its lock for another moment.
 const MAX_LOCK_RETRIES: u32 = 20;
 const LOCK_RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -48,11 +52,12 @@ pub(crate) async fn claim(
             tracing::info!(target: LOG_TARGET, path = %dir.display(), "state directory");
             Ok(reservation)
         }
-        Err(reason) => {
-            let failure = format!("the default state directory {} {reason}", dir.display());
-            run_without(plan, &failure)?;
+        Err(cause) => {
+            let reason = format!("the default state directory {} {cause}", dir.display());
+            let hides_state = cause != IN_USE && may_have_state(dir);
+            run_without(plan, StateDirFailure { reason: reason.clone(), hides_state })?;
             tracing::warn!(
-                target: LOG_TARGET, reason = failure,
+                target: LOG_TARGET, reason,
                 "bans and usage will be lost in a restart; set `state_dir` to a directory or to `none`"
             );
             Ok(None)
@@ -67,10 +72,18 @@ pub(crate) async fn claim(
 pub(crate) fn follow_boot(boot_plan: &Plan, plan: &mut Plan) -> Result<(), String> {
     match boot_plan.state_dir_failure() {
         Some(failure) if plan.default_state_dir().is_some() => {
-            run_without(plan, &format!("at startup, {failure}"))
+            let reason = format!("at startup, {}", failure.reason);
+            run_without(plan, StateDirFailure { reason, ..*failure })
         }
         _ => Ok(()),
     }
+}
+
+/// The problem of a node that has started without the state in its default directory.
+pub(crate) fn problem(boot_plan: &Plan) -> ProblemCause {
+    let failure = boot_plan.state_dir_failure().filter(|failure| failure.hides_state);
+    let error = failure.map(|failure| failure.reason.clone());
+    (ProblemKind::Other, "saved state was not loaded", error, "Damaged-state")
 }
 
 /// Describes the state of `plan` that must not be lost in a restart, if there is any.
@@ -90,11 +103,12 @@ pub fn essential_state(plan: &Plan) -> Option<&'static str> {
     }
 }
 
-fn run_without(plan: &mut Plan, failure: &str) -> Result<(), String> {
+fn run_without(plan: &mut Plan, failure: StateDirFailure) -> Result<(), String> {
     if let Some(state) = essential_state(plan) {
         return Err(format!(
-            "cannot save {state}: {failure}; set `state_dir` to a writable directory for this \
-             node alone, or set `state_dir: none` to save nothing"
+            "cannot save {state}: {}; set `state_dir` to a writable directory for this \
+             node alone, or set `state_dir: none` to save nothing",
+            failure.reason
         ));
     }
     plan.give_up_default_state_dir(failure);
@@ -121,7 +135,7 @@ async fn reserve(dir: &Path, inherited_lock: Option<File>) -> Result<Option<Rese
     let mut retries = 0;
     while !try_reserve(&directory, dir, inherited_lock.as_ref()) {
         if retries == MAX_LOCK_RETRIES {
-            return Err("is used by another running node".to_owned());
+            return Err(IN_USE.to_owned());
         }
         retries += 1;
         sleep(LOCK_RETRY_DELAY).await;
@@ -153,6 +167,11 @@ fn check_owner(dir: &Path) -> Result<(), String> {
         return Err(format!("belongs to another user (ID {owner})"));
     }
     Ok(())
+}
+
+/// A directory that this user cannot search counts, because only a node makes it private.
+fn may_have_state(dir: &Path) -> bool {
+    dir.is_dir() && !matches!(NODE_STATE.path(dir).try_exists(), Ok(false))
 }
 
 fn is_disk_full(error: &io::Error) -> bool {

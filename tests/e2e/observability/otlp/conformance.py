@@ -28,6 +28,7 @@ PROXY_PORT, HARNESS_PORT = free_port(), free_port()
 CONFIG = f"""
 admin: {{ listen: "127.0.0.1:{free_port()}" }}
 log: {{ level: error }}
+state_dir: none
 tracing: {{ endpoint: "http://127.0.0.1:{HARNESS_PORT}", sample: {os.environ.get("SAMPLE", "100%")} }}
 rules:
   - listen: "127.0.0.1:{PROXY_PORT}"

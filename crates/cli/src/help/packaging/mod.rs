@@ -50,6 +50,7 @@ const EXTRA_SECTIONS: [(&str, &[(&str, &str)]); 3] = [
     (
         "ENVIRONMENT",
         &[
+            ("STATE_DIRECTORY", "State directory of a node whose configuration names none"),
             ("TIDEGATE_ADMIN", "URL of the admin API, like --admin"),
             ("TIDEGATE_ADMIN_CA", "CA file for an HTTPS admin API, like --admin-ca"),
             ("TIDEGATE_ADMIN_FILE", "File in which a node publishes its admin URL and token"),

@@ -22,6 +22,7 @@ use crate::services::Services;
 use crate::services::attendance::Attendance;
 use crate::services::gossip_keys::GossipKeys;
 use crate::state::NodeHandles;
+use crate::storage::default_dir;
 use crate::storage::disk_writes::DiskWriteStats;
 
 const DRILL_EFFECT: &str = "it holds no floating IP, renews no certificate and sends no webhook; \
@@ -80,6 +81,7 @@ impl ProblemList {
             (Other, "this node runs a drill", drill, "Drill"),
         ];
         causes.push(unsafe_settings::problem(&self.node.config));
+        causes.push(default_dir::problem(&self.node.config.boot_plan));
         causes.extend(self.services.problems());
         causes.extend(self.services.state_files().iter().map(|file| file.problem()));
         causes.sort_by_key(|(kind, ..)| *kind);

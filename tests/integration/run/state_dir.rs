@@ -1,0 +1,239 @@
+//! The default state directory, and damaged files in it.
+
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::PathBuf;
+
+use super::*;
+
+const QUOTA: &str = "rate_limit: { limit: 3, window: 300d }";
+const BANNED: &str = "203.0.113.7";
+
+/// A configuration, and the ports of the node that runs it. The ports are variables in the text, so
+/// several nodes can share one file.
+struct Instance {
+    config: PathBuf,
+    listen: u16,
+    admin: u16,
+    state_variable: Option<PathBuf>,
+}
+
+impl Instance {
+    fn new(config: PathBuf) -> Instance {
+        Instance { config, listen: free_port(), admin: free_port(), state_variable: None }
+    }
+
+    fn command(&self) -> Command {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_tidegate"));
+        command.env("LISTEN", self.listen.to_string()).env("ADMIN", self.admin.to_string());
+        command.env("TIDEGATE_ADMIN", format!("127.0.0.1:{}", self.admin));
+        match &self.state_variable {
+            Some(dir) => command.env("STATE_DIRECTORY", dir),
+            None => command.env_remove("STATE_DIRECTORY"),
+        };
+        command
+    }
+
+    /// Runs a command, in which `FILE` stands for the configuration. Returns all of its output.
+    fn cli(&self, line: &str) -> String {
+        let line = line.replace("FILE", self.config.to_str().unwrap());
+        let output = self.command().args(line.split(' ')).output().unwrap();
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    }
+
+    fn start(&self) -> Node {
+        self.start_with(&[])
+    }
+
+    fn start_with(&self, options: &[&str]) -> Node {
+        let node = Node(self.command().arg("run").arg(&self.config).args(options).spawn().unwrap());
+        let is_ready = || self.command().arg("health").output().unwrap().status.success();
+        assert!(becomes_true(TIMEOUT, is_ready), "the node did not start");
+        node
+    }
+
+    /// Starts a node that must fail, and returns its output.
+    fn fail_to_start(&self) -> String {
+        let mut command = self.command();
+        command.arg("run").arg(&self.config).stderr(Stdio::piped());
+        let mut node = Node(command.spawn().unwrap());
+        assert!(!node.wait_for_exit(TIMEOUT).expect("the node started").success());
+        std::io::read_to_string(node.0.stderr.take().unwrap()).unwrap()
+    }
+
+    /// How many of five requests the node admits.
+    fn admitted(&self) -> usize {
+        let address = format!("127.0.0.1:{}", self.listen);
+        (0..5).filter(|_| fetch_last_line(&address) == "ok").count()
+    }
+
+    /// Uses up the quota and bans a client, and then stops the node.
+    fn use_and_stop(&self, node: Node) {
+        assert_eq!(self.admitted(), 3);
+        assert!(self.cli(&format!("ban {BANNED}")).contains("is banned"));
+        stop(node);
+    }
+
+    /// Whether the quota is used up, and whether the client is banned.
+    fn remembered(&self) -> (bool, bool) {
+        (self.admitted() == 0, self.cli("bans").contains(BANNED))
+    }
+}
+
+#[test]
+fn quota_and_ban_persist_beside_a_file_or_a_directory() {
+    for (config, file, state) in
+        [("lb.yaml", "lb.yaml", "lb.state"), ("conf.d", "conf.d/web.yaml", "conf.d.state")]
+    {
+        let dir = tempfile::tempdir().unwrap();
+        let (instance, state) = (Instance::new(dir.path().join(config)), dir.path().join(state));
+        write(&dir.path().join(file), QUOTA, "");
+        assert!(instance.cli("check FILE").contains("0 warnings"));
+        assert!(instance.cli("config show FILE").contains(state.to_str().unwrap()));
+        instance.cli("doctor FILE");
+        assert!(!state.exists(), "an offline command has created the directory");
+
+        instance.use_and_stop(instance.start());
+        let _node = instance.start();
+        assert_eq!(instance.remembered(), (true, true), "{config}");
+        assert!(reload(instance.admin).status.success());
+        assert!(!instance.cli("status").to_lowercase().contains("restart"));
+
+        assert_eq!(fs::read_to_string(state.join(".gitignore")).unwrap(), "*\n");
+        let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
+        assert_eq!(mode(&state), 0o700);
+        for name in ["state.json", "usage.bin"] {
+            assert_eq!(mode(&state.join(name)), 0o600, "{name}");
+        }
+    }
+}
+
+#[test]
+fn setting_takes_precedence_over_the_variable() {
+    for (setting, expected) in
+        [("", Some("service")), ("state_dir: own", Some("own")), ("state_dir: none", None)]
+    {
+        let dir = tempfile::tempdir().unwrap();
+        let mut instance = Instance::new(dir.path().join("lb.yaml"));
+        instance.state_variable = Some(dir.path().join("service"));
+        write(&instance.config, QUOTA, setting);
+        instance.use_and_stop(instance.start());
+        let _node = instance.start();
+        assert_eq!(instance.remembered(), (expected.is_some(), expected.is_some()), "{setting}");
+        let names = ["lb.state", "service", "own", "none"].into_iter();
+        let created: Vec<_> = names.filter(|name| dir.path().join(name).exists()).collect();
+        assert_eq!(created, Vec::from_iter(expected));
+    }
+}
+
+#[test]
+fn last_good_configuration_uses_the_same_directory() {
+    let dir = tempfile::tempdir().unwrap();
+    let (instance, last_good) =
+        (Instance::new(dir.path().join("lb.yaml")), dir.path().join("good"));
+    let options = ["--last-good", last_good.to_str().unwrap()];
+    write(&instance.config, QUOTA, "");
+    let node = instance.start_with(&options);
+    assert!(becomes_true(TIMEOUT, || last_good.join("last-good.json").exists()));
+    instance.use_and_stop(node);
+    fs::remove_file(&instance.config).unwrap();
+    let _node = instance.start_with(&options);
+    assert_eq!(instance.remembered(), (true, true));
+}
+
+#[test]
+fn unusable_directory_rejects_only_state_that_must_be_saved() {
+    let dir = tempfile::tempdir().unwrap();
+    let instance = Instance::new(dir.path().join("lb.yaml"));
+    // Root can write to a read-only directory, but not below a file.
+    fs::write(dir.path().join("lb.state"), "").unwrap();
+    for (keys, state) in [
+        ("rate_limit: { limit: 3, window: 1h }", "the usage of a quota"),
+        ("backends: ['127.0.0.1:1', '127.0.0.1:2'], balance: active_standby", "active backend"),
+    ] {
+        write(&instance.config, keys, "");
+        let output = instance.fail_to_start();
+        for expected in [state, "lb.state cannot be created", "`state_dir: none`"] {
+            assert!(output.contains(expected), "{output}");
+        }
+    }
+
+    write(&instance.config, "rate_limit: { limit: 3, window: 59m }", "");
+    let _node = instance.start();
+    write(&instance.config, "rate_limit: { limit: 4, window: 59m }", "");
+    assert!(reload(instance.admin).status.success());
+    assert!(!instance.cli("status").to_lowercase().contains("restart"));
+    write(&instance.config, QUOTA, "");
+    let output = instance.cli("reload");
+    assert!(output.contains("cannot save the usage of a quota"), "{output}");
+}
+
+#[test]
+fn only_one_of_several_nodes_with_the_same_file_gets_the_directory() {
+    let dir = tempfile::tempdir().unwrap();
+    let instances = [(); 3].map(|()| Instance::new(dir.path().join("lb.yaml")));
+    write(&instances[0].config, "", "");
+    let _nodes = std::thread::scope(|scope| {
+        let starts = instances.each_ref().map(|instance| scope.spawn(|| instance.start()));
+        starts.map(|start| start.join().unwrap())
+    });
+    let saves_bans = |instance: &&Instance| !instance.cli("ban 192.0.2.1").contains("restart");
+    assert_eq!(instances.iter().filter(saves_bans).count(), 1);
+
+    write(&instances[0].config, QUOTA, "");
+    let output = Instance::new(dir.path().join("lb.yaml")).fail_to_start();
+    assert!(output.contains("lb.state is used by another running node"), "{output}");
+}
+
+#[test]
+fn damaged_files_are_kept_and_reported_until_they_are_deleted() {
+    let dir = tempfile::tempdir().unwrap();
+    let (instance, state) =
+        (Instance::new(dir.path().join("lb.yaml")), dir.path().join("lb.state"));
+    write(&instance.config, QUOTA, "");
+    instance.use_and_stop(instance.start());
+    let names = ["state.json", "state.json.recent", "usage.bin"];
+    names.iter().for_each(|name| fs::write(state.join(name), "{ garbage").unwrap());
+
+    stop(instance.start());
+    let _node = instance.start();
+    for command in ["status", "doctor FILE"] {
+        let output = instance.cli(command);
+        for name in names {
+            assert!(output.contains(&format!("/{name}.damaged-")), "{command}: {output}");
+        }
+    }
+    // The dashboard and the webhooks use this verdict.
+    let mut stream = TcpStream::connect(("127.0.0.1", instance.admin)).unwrap();
+    stream.write_all(b"GET /api/v1/overview HTTP/1.0\r\nHost: localhost\r\n\r\n").unwrap();
+    let response = std::io::read_to_string(stream).unwrap();
+    let overview: serde_json::Value =
+        serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap();
+    assert_eq!(overview["verdict"]["level"], "bad", "{overview}");
+
+    for entry in fs::read_dir(&state).unwrap() {
+        let path = entry.unwrap().path();
+        if path.to_string_lossy().contains(".damaged-") {
+            assert_eq!(fs::read_to_string(&path).unwrap(), "{ garbage");
+            fs::remove_file(path).unwrap();
+        }
+    }
+    assert!(becomes_true(TIMEOUT, || !instance.cli("status").contains("damaged")));
+}
+
+/// Writes a configuration with one rule that has the further `rule_keys`.
+fn write(file: &Path, rule_keys: &str, top_level: &str) {
+    let text = format!(
+        "admin: {{ listen: '127.0.0.1:${{ADMIN}}' }}
+rules:
+  - {{ name: web, listen: '127.0.0.1:${{LISTEN}}', protocol: http,
+      routes: [{{ match: {{ path: / }}, respond: {{ status: 200, body: ok }} }}], {rule_keys} }}
+{top_level}"
+    );
+    fs::create_dir_all(file.parent().unwrap()).unwrap();
+    fs::write(file, text).unwrap();
+}
+
+fn stop(mut node: Node) {
+    node.send_signal("-TERM");
+    assert!(node.wait_for_exit(TIMEOUT).expect("the node did not exit").success());
+}
