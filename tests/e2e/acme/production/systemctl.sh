@@ -10,6 +10,8 @@ setting() { sed -n "s/^$1=//p" /run/unit | xargs; }
 exec_setting() {
     local capabilities
     capabilities=-all,$(setting AmbientCapabilities | sed 's/CAP_/+/g; s/ /,/g')
+    STATE_DIRECTORY=/var/lib/$(setting StateDirectory)
+    export STATE_DIRECTORY
     # shellcheck disable=SC2046
     exec setpriv --reuid "$(setting User)" --regid "$(setting Group)" --clear-groups --no-new-privs \
         --inh-caps "${capabilities,,}" --ambient-caps "${capabilities,,}" $(setting "$1")
