@@ -237,7 +237,7 @@ fn load_state(
     let Some(path) = &plan.state_dir else {
         tracing::info!(
             target: LOG,
-            "`cluster.state_dir` is not set: after a restart this node gets a new ID and \
+            "there is no state directory: after a restart this node gets a new ID and \
              finds the cluster only through its seeds, and bans and other overrides are \
              lost if all nodes are down at the same time"
         );
