@@ -63,6 +63,7 @@ pub use validate::is_loop;
 pub use validate::secret_files::permissions_hint;
 pub use watch::fingerprints::FileFingerprints;
 pub use watch::watcher::FileWatcher;
+pub use watch::writes::{WriteEvents, WriteMonitor};
 pub use written::{ExportedSource, PlanSource};
 
 /// Parses a command-line size in configuration syntax, such as `64KiB` or `1.5MiB`.

@@ -1,5 +1,7 @@
 //! Reads the files of a running plan again.
 
+use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +15,11 @@ use super::saved_copies::Originals;
 use super::{FileCache, file_error, network_uses, reload};
 use crate::plan::Plan;
 use crate::plan::digest::with_files;
+use crate::watch::fingerprints::FileFingerprints;
+use crate::watch::writes::WriteMonitor;
+
+const ALL_KINDS: [FileKind; 4] =
+    [FileKind::Credentials, FileKind::Overrides, FileKind::Networks, FileKind::GeoIp];
 
 /// A group of referenced files whose changes and errors are reported together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,12 +57,26 @@ impl Plan {
     /// Reads the referenced files again. An unusable file keeps its previous content and does not
     /// hold back the others, which may contain revocations. Its credentials expire after a grace period.
     pub fn refresh_files(&self) -> Refresh {
-        let kinds =
-            [FileKind::Credentials, FileKind::Overrides, FileKind::Networks, FileKind::GeoIp];
-        self.refresh(&kinds, GRACE)
+        self.refresh(&ALL_KINDS, GRACE, &BTreeSet::new())
     }
 
-    fn refresh(&self, kinds: &[FileKind], grace: Duration) -> Refresh {
+    /// Like [`Plan::refresh_files`], but a file that is being written keeps its previous content, and
+    /// so do the other files of its certificate.
+    pub fn refresh_complete_files(&self, writes: &WriteMonitor) -> Refresh {
+        let files = FileFingerprints::of(self.refreshed_files().into_keys());
+        let mut skipped = writes.incomplete(time::now(), &files);
+        loop {
+            let refresh = self.refresh(&ALL_KINDS, GRACE, &skipped);
+            // A writer may have started during the refresh.
+            let incomplete = writes.incomplete(time::now(), &files);
+            if incomplete.is_subset(&skipped) {
+                return refresh;
+            }
+            skipped.extend(incomplete);
+        }
+    }
+
+    fn refresh(&self, kinds: &[FileKind], grace: Duration, skipped: &BTreeSet<PathBuf>) -> Refresh {
         // Only an apply changes the files of shared rules, so a damaged copy revokes nothing.
         let expiry = match self.written.has_shared_rules() {
             true => FileExpiry::NEVER,
@@ -64,7 +85,7 @@ impl Plan {
         let mut refresh = Refresh { plan: self.clone(), changed: Vec::new(), errors: Vec::new() };
         for &kind in kinds {
             let mut plan = refresh.plan.clone();
-            let errors = reload_kind(&mut plan, kind, &Originals::of(self), expiry);
+            let errors = reload_kind(&mut plan, kind, &Originals::of(self), expiry, skipped);
             refresh.errors.extend(errors.into_iter().map(|error| FileError { kind, error }));
             if plan != refresh.plan {
                 refresh.changed.push(kind);
@@ -84,22 +105,24 @@ impl Plan {
     /// are slow to index and are shared with the running plan.
     pub fn reload_material(&self) -> (Plan, Vec<MaterialError>) {
         let kinds = [FileKind::Credentials, FileKind::Overrides, FileKind::Networks];
-        let Refresh { plan, errors, .. } = self.refresh(&kinds, Duration::ZERO);
+        let Refresh { plan, errors, .. } = self.refresh(&kinds, Duration::ZERO, &BTreeSet::new());
         (plan, errors.into_iter().map(|file| file.error).collect())
     }
 }
 
-/// Updates `plan` from the files of one group, and returns their errors.
+/// Updates `plan` from the files of one group other than `skipped`, and returns their errors.
 fn reload_kind(
     plan: &mut Plan,
     kind: FileKind,
     originals: &Originals<'_>,
     expiry: FileExpiry,
+    skipped: &BTreeSet<PathBuf>,
 ) -> Vec<MaterialError> {
     let mut cache = FileCache::default();
     let mut errors = Vec::new();
     let visit = |material: Material<'_>| {
         if kind_of(&material) == kind
+            && !material.files().iter().any(|file| skipped.contains(&originals.path(file)))
             && let Err(error) = reload(material, originals, &mut cache, expiry)
             && !errors.contains(&error)
         {
@@ -109,7 +132,7 @@ fn reload_kind(
     match kind {
         FileKind::Credentials => {
             update_material(plan, visit);
-            errors.extend(plan.node.admin.reload_tokens().into_iter().map(file_error));
+            errors.extend(plan.node.admin.reload_tokens(skipped).into_iter().map(file_error));
         }
         FileKind::Overrides => {
             update_material(plan, visit);
@@ -118,7 +141,9 @@ fn reload_kind(
         FileKind::Networks => update_networks(plan, visit),
         FileKind::GeoIp => {
             for file in &mut plan.node.geoip_files {
-                file.refresh();
+                if !skipped.contains(&file.path) {
+                    file.refresh();
+                }
                 errors.extend(file.problem.clone().map(file_error));
             }
             // Both attributes can come from one file.

@@ -115,8 +115,7 @@ fn read_if_valid(
     files: &[PathBuf],
     is_valid: impl FnOnce() -> bool,
 ) -> Option<BTreeMap<PathBuf, Vec<u8>>> {
-    let mut fingerprints = FileFingerprints::default();
-    files.iter().for_each(|file| fingerprints.record(file));
+    let fingerprints = FileFingerprints::of(files.iter().cloned());
     if !is_valid() {
         return None;
     }

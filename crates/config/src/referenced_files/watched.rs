@@ -18,21 +18,24 @@ impl Plan {
     /// Makes `watcher` watch [`Plan::material_files`], the admin tokens and `keys_file`. The caller
     /// names the file of the gossip keys, because a node keeps the one that it was started with.
     pub fn watch_files(&self, keys_file: Option<&Path>, watcher: &mut FileWatcher) {
-        let mut files = self.polling_by_file();
-        let secrets = [
-            self.admin.token_file.0.as_deref(),
-            self.admin.read_token_file.0.as_deref(),
-            keys_file,
-        ];
-        for file in secrets.into_iter().flatten() {
-            files.insert(file.to_owned(), Polling::Always);
-        }
+        let mut files = self.refreshed_files();
+        files.extend(keys_file.map(|file| (file.to_owned(), Polling::Always)));
         if self.written.source.shared_rules().is_some() {
             // The node's settings were loaded before the rules, and so before the fingerprints.
             watcher.watch(files, &FileFingerprints::default());
         } else {
             watcher.watch(files, &self.written.fingerprints);
         }
+    }
+
+    /// The files that [`Plan::refresh_files`] reads.
+    pub(super) fn refreshed_files(&self) -> BTreeMap<PathBuf, Polling> {
+        let mut files = self.polling_by_file();
+        for file in [&self.admin.token_file.0, &self.admin.read_token_file.0].into_iter().flatten()
+        {
+            files.insert(file.clone(), Polling::Always);
+        }
+        files
     }
 
     /// Certificates are polled in turns, because they can be numerous and are renewed ahead of

@@ -18,6 +18,20 @@ pub(crate) type Fingerprint = (u64, u64, u64, [(i64, i64); 2]);
 pub struct FileFingerprints(pub(super) BTreeMap<PathBuf, Option<Fingerprint>>);
 
 impl FileFingerprints {
+    /// Records the fingerprints of `files`, which are about to be read.
+    pub fn of(files: impl IntoIterator<Item = PathBuf>) -> Self {
+        let mut fingerprints = FileFingerprints::default();
+        files.into_iter().for_each(|file| fingerprints.record(&file));
+        fingerprints
+    }
+
+    /// Records the configuration file at `path`, or that directory and its configuration files.
+    pub fn of_config(path: &Path) -> Self {
+        let mut fingerprints = FileFingerprints::of([path.to_owned()]);
+        config_files_in(path).iter().flatten().for_each(|file| fingerprints.record(file));
+        fingerprints
+    }
+
     /// Records the fingerprint of `file`, which is about to be read.
     pub(crate) fn record(&mut self, file: &Path) {
         self.0.entry(file.to_owned()).or_insert_with(|| fingerprint(file));

@@ -2,3 +2,4 @@
 
 pub(crate) mod fingerprints;
 pub(crate) mod watcher;
+pub(crate) mod writes;

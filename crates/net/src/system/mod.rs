@@ -9,6 +9,8 @@ pub mod crash_guard;
 #[cfg(feature = "node")]
 pub mod fd_passing;
 #[cfg(feature = "node")]
+pub mod file_lease;
+#[cfg(feature = "node")]
 pub mod hook;
 #[cfg(feature = "node")]
 pub(super) mod host;

@@ -66,6 +66,11 @@ impl ReloadStatus {
         next
     }
 
+    /// Whether a requested reload has not started yet.
+    pub(super) fn has_pending_request(&self) -> bool {
+        self.last_requested.load(Acquire) > self.started.load(Acquire)
+    }
+
     /// Records that the file was rejected at startup, and that the configuration saved at
     /// `saved_at` is running.
     pub(super) fn record_fallback(&self, saved_at: &str, error: String) {

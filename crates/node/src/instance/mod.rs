@@ -18,7 +18,7 @@ use tidegate_net::tls::ManagedCertificates;
 pub(crate) use self::boot::RunLoop;
 pub(crate) use self::run_loop::ConfigFiles;
 use self::wiring::{Admin, Changes, Core, Features, Lifecycle, Serving, Stores, Upgrades};
-use crate::change::reload::ReloadOutcome;
+use crate::change::reload::{ReloadOutcome, Trigger};
 use crate::lifecycle::drain::DrainOutcome;
 use crate::services::Services;
 use crate::state::Tasks;
@@ -85,7 +85,7 @@ impl Node {
 
     /// Reads the files that the running configuration references again, and applies the valid ones.
     pub fn refresh_files(&self) -> BoxFuture<'_, ReloadOutcome> {
-        Box::pin(self.changes.files.refresh_files())
+        Box::pin(self.changes.files.refresh_files(Trigger::Requested))
     }
 
     /// Reads only the file of the gossip keys again.

@@ -6,11 +6,12 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::{spawn_supervised, time};
-use tidegate_config::FileWatcher;
+use tidegate_config::{FileWatcher, WriteEvents};
 use tidegate_net::release_free_memory;
 
 use super::Node;
 use super::wiring::{Lifecycle, Upgrades};
+use crate::change::reload::Trigger;
 use crate::lifecycle::last_good::{LastGoodStore, RetrySchedule};
 use crate::lifecycle::logging::LogHandle;
 use crate::lifecycle::requests::UpgradeRequest;
@@ -23,18 +24,21 @@ const LOG_TARGET: &str = "tidegate::node::run";
 
 /// How often the node reads its files again while a credential file is unusable.
 const REREAD_INTERVAL: Duration = Duration::from_secs(10);
+/// How often the node checks whether the writer of a file has finished.
+const WRITER_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The configuration file and the last good directory.
 pub(crate) struct ConfigFiles<'a> {
     pub(crate) path: &'a Path,
     /// `None` if the configuration came from a pipe.
     pub(crate) watcher: Option<FileWatcher>,
+    pub(crate) write_events: WriteEvents,
     pub(crate) last_good: Option<LastGoodStore>,
 }
 
 /// An event that the running node reacts to.
 enum RunEvent {
-    Reload(&'static str),
+    Reload(Trigger, &'static str),
     FilesChanged,
     /// Another attempt to save the last good configuration is due.
     RetrySave,
@@ -61,7 +65,8 @@ impl Node {
             successor.report_upgrade(&takeover);
         }
         let mut files = FileWatcher::default();
-        self.watch_files(&mut files);
+        self.changes.files.writes.start(std::mem::take(&mut config.write_events));
+        self.watch_files(config.watcher.as_ref(), &mut files);
         if self.plan().written.uses_copies() {
             // This logs the files that the saved copies stand in for.
             Box::pin(self.refresh_files()).await;
@@ -75,17 +80,23 @@ impl Node {
         reporter.notify_ready();
         let _watchdog =
             spawn_supervised("watchdog", service_manager::run_watchdog(Arc::downgrade(reporter)));
+        // Whether a reload of the configuration waits for a file that is being written.
+        let mut is_reload_deferred = false;
         loop {
             // Loading a large configuration takes more memory than running it.
             release_free_memory();
             let event = tokio::select! {
-                name = reload_signals.recv() => RunEvent::Reload(name),
-                () = requests.reload_requested() => RunEvent::Reload("`tidegate reload`"),
-                () = wait_for_change(&mut config.watcher, ticks) => RunEvent::Reload("the file changed"),
+                name = reload_signals.recv() => RunEvent::Reload(Trigger::Requested, name),
+                () = requests.reload_requested() => RunEvent::Reload(Trigger::Requested, "`tidegate reload`"),
+                () = wait_for_change(&mut config.watcher, ticks) => RunEvent::Reload(Trigger::Automatic, "the file changed"),
                 () = preflight.awaited_services_ready() => {
-                    RunEvent::Reload("a service has instances now")
+                    RunEvent::Reload(Trigger::Automatic, "a service has instances now")
                 }
                 changed = files.changed_with(|interval| ticks.sleep(interval)) => self.event_for(&changed),
+                () = self.writer_finished() => match is_reload_deferred {
+                    true => RunEvent::Reload(Trigger::Automatic, "a file is completely written"),
+                    false => RunEvent::FilesChanged,
+                },
                 name = stop_signals.recv() => RunEvent::Stop(name),
                 () = self.leave_requested() => RunEvent::Stop("`tidegate leave`"),
                 request = requests.upgrade_requested() => RunEvent::Upgrade(request),
@@ -93,26 +104,29 @@ impl Node {
                 () = wait_until(self.next_reread()) => RunEvent::FilesChanged,
             };
             match event {
-                RunEvent::Reload(_) if config.watcher.is_none() => tokio::select! {
+                RunEvent::Reload(..) if config.watcher.is_none() => tokio::select! {
                     () = self.changes.reloader.reload_without_file() => {}
                     name = stop_signals.recv() => break tracing::info!(target: LOG_TARGET, why = name, "stop"),
                 },
-                RunEvent::Reload(why) => {
+                RunEvent::Reload(trigger, why) => {
                     tracing::info!(target: LOG_TARGET, why, "reload");
                     // This reload reads the file, so a pending change must not trigger another.
                     config.watcher = Some(FileWatcher::for_config(config.path));
                     service_manager::notify_reloading();
                     // A reload waits for health checks, and must not delay a stop signal.
                     tokio::select! {
-                        _ = self.reload(config.path) => log.set_level(&self.plan().log),
+                        has_run = Box::pin(self.try_reload(config.path, trigger)) => is_reload_deferred = !has_run,
                         name = stop_signals.recv() => break tracing::info!(target: LOG_TARGET, why = name, "stop"),
                     }
+                    log.set_level(&self.plan().log);
                     reporter.notify_ready();
-                    self.watch_files(&mut files);
+                    if !is_reload_deferred {
+                        self.watch_files(config.watcher.as_ref(), &mut files);
+                    }
                 }
                 RunEvent::FilesChanged => tokio::select! {
                     // The admin token may have changed.
-                    _ = self.refresh_files() => reporter.publish_admin_access(),
+                    _ = Box::pin(self.changes.files.refresh_files(Trigger::Automatic)) => reporter.publish_admin_access(),
                     name = stop_signals.recv() => break tracing::info!(target: LOG_TARGET, why = name, "stop"),
                 },
                 RunEvent::RetrySave => {}
@@ -153,10 +167,33 @@ impl Node {
         }
     }
 
+    /// Reloads the configuration. Returns `false` if the reload must wait for a file's writer.
+    async fn try_reload(&self, path: &Path, trigger: Trigger) -> bool {
+        if trigger == Trigger::Requested {
+            self.reload(path).await;
+        } else if self.changes.reloader.reload_if_complete(path).await.is_none() {
+            // The other files may contain revocations, which must not wait.
+            self.changes.files.refresh_files(trigger).await;
+            return false;
+        }
+        true
+    }
+
+    /// Waits until a file that a reload has skipped is complete.
+    async fn writer_finished(&self) {
+        loop {
+            self.core.node.ticks.sleep(WRITER_POLL_INTERVAL).await;
+            if self.changes.files.writes.poll(time::now()) {
+                return;
+            }
+        }
+    }
+
     /// Watches the files of the running configuration, and those of a rejected one.
-    fn watch_files(&self, watcher: &mut FileWatcher) {
+    fn watch_files(&self, config: Option<&FileWatcher>, watcher: &mut FileWatcher) {
         self.plan().watch_files(self.keys_file(), watcher);
         watcher.watch_since(self.changes.reloader.rejected_files());
+        self.changes.files.writes.watch(config.into_iter().chain([&*watcher]));
     }
 
     /// When to read the files again although none has changed. A read can fail for a temporary reason,
@@ -172,14 +209,17 @@ impl Node {
         // The key file in use can fail a reload even if the new configuration names another one.
         let has_new_keys = changed.iter().any(|file| Some(file.as_path()) == self.keys_file());
         if rejected.contains_any(changed) || (has_new_keys && !rejected.is_empty()) {
-            RunEvent::Reload("a file referenced by the rejected configuration changed")
+            RunEvent::Reload(
+                Trigger::Automatic,
+                "a file referenced by the rejected configuration changed",
+            )
         } else {
             RunEvent::FilesChanged
         }
     }
 
     fn keys_file(&self) -> Option<&Path> {
-        Some(self.core.node.config.boot_plan.cluster.as_ref()?.keys_file()?)
+        self.changes.files.gossip_keys.keys_file()
     }
 }
 

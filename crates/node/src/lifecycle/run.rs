@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use tidegate_config::{FileWatcher, Plan};
+use tidegate_config::{FileWatcher, Plan, WriteEvents};
 use tidegate_net::system::line_writer::LineWriter;
 use tidegate_net::{connections_for, raise_descriptor_limit};
 
@@ -48,6 +48,7 @@ pub fn run(path: &Path, last_good: Option<&Path>) -> ExitCode {
     };
     // The limit must be raised before the sockets of a predecessor arrive.
     let descriptor_limit = raise_descriptor_limit();
+    let write_events = WriteEvents::open();
     let mut takeover = None;
     if let Some(socket) = predecessor {
         match runtime.block_on(Takeover::accept(socket)) {
@@ -86,7 +87,7 @@ pub fn run(path: &Path, last_good: Option<&Path>) -> ExitCode {
     let log = logging::init(&loaded.plan.log);
     log_warnings(&loaded.warnings, path);
     log_descriptor_limit(descriptor_limit);
-    let files = ConfigFiles { path, watcher, last_good };
+    let files = ConfigFiles { path, watcher, write_events, last_good };
     runtime.block_on(serve(files, signals, (loaded.plan, fallback), takeover, &log))
 }
 

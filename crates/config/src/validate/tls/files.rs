@@ -1,7 +1,8 @@
 //! Validation of TLS files. An invalid file is an error at its key. A certificate that expires soon
 //! produces one warning per file.
 
-use std::path::Path;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,15 +19,17 @@ use crate::validate::Diagnostics;
 use crate::validate::secret_files::permissions_hint;
 
 impl AdminPlan {
-    /// Reads the token files again. An unusable file has no token, because it may have been
+    /// Reads the token files other than `skipped` again. An unusable file has no token, because it may have been
     /// deleted or replaced to revoke the previous one.
-    pub(crate) fn reload_tokens(&mut self) -> Vec<Problem> {
+    pub(crate) fn reload_tokens(&mut self, skipped: &BTreeSet<PathBuf>) -> Vec<Problem> {
         let mut problems = Vec::new();
         for (name, file, token) in [
             ("admin token", &self.token_file, &mut self.token),
             ("read-only token", &self.read_token_file, &mut self.read_token),
         ] {
-            let Some(file) = &file.0 else { continue };
+            let Some(file) = file.0.as_ref().filter(|file| !skipped.contains(*file)) else {
+                continue;
+            };
             match crate::validate::read_token(file) {
                 Ok(new) => *token = Some(new),
                 Err(Problem { message, hint }) => {

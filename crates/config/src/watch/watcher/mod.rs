@@ -107,6 +107,25 @@ impl FileWatcher {
         }
     }
 
+    /// The watched files, each with its current fingerprint unless it has changed since it was loaded.
+    /// A directory stands for its configuration files. Files that are polled in turns come last.
+    pub(super) fn loaded_versions(&self) -> Vec<(PathBuf, FileState)> {
+        let mut files = Vec::from_iter(&self.files);
+        files.sort_by_key(|(_, file)| file.polling == Polling::InTurns);
+        let mut versions = Vec::new();
+        for (path, file) in files {
+            let mut members = FileFingerprints::of_config(path).0;
+            let is_loaded = file.baseline.is_none_or(|state| members.get(path) == Some(&state));
+            if path.is_dir() {
+                members.remove(path);
+            }
+            for (member, state) in members {
+                versions.push((member, if is_loaded { state } else { None }));
+            }
+        }
+        versions
+    }
+
     /// Waits for changes, including creation and deletion, and returns the changed files once they
     /// are all stable across two polls 500 ms apart. A file that keeps changing delays the others
     /// by at most `MAX_POLLS` polls.

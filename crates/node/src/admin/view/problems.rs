@@ -80,6 +80,8 @@ impl ProblemList {
             (Disk, "cannot save the last good configuration", last_good, "TidegateStateNotWritten"),
             (Other, "this node runs a drill", drill, "Drill"),
         ];
+        let writer = self.files.writes.problem(time::now());
+        causes.push((Other, "a changed file is not loaded yet", writer, "Unfinished files"));
         causes.push(unsafe_settings::problem(&self.node.config));
         causes.push(default_dir::problem(&self.node.config.boot_plan));
         causes.extend(self.services.problems());

@@ -8,12 +8,12 @@ use parking_lot::Mutex;
 use tidegate_admin::caller;
 use tidegate_base::common::events::EventKind;
 use tidegate_base::common::text::first_fault;
-use tidegate_config::FileFingerprints;
+use tidegate_config::{ConfigErrors, FileFingerprints, Loaded};
 use tidegate_net::release_free_memory;
-use tokio::task::spawn_blocking;
+use tokio::task::{JoinError, spawn_blocking};
 
 use super::referenced_files::FileRefresher;
-use super::{LOG_TARGET, PIPE_RELOAD_ERROR, ReloadOutcome, log_error_lines};
+use super::{LOG_TARGET, PIPE_RELOAD_ERROR, ReloadOutcome, Trigger, log_error_lines};
 use crate::admin::problems::LIST_ERRORS_HINT;
 use crate::change::activator::PlanActivator;
 use crate::change::check::{Change, ChangeCheck};
@@ -26,7 +26,6 @@ use crate::change::warnings::{ChangeWarnings, validation_warnings};
 use crate::lifecycle::logging::log_warnings;
 use crate::services::discovery::Preflight;
 use crate::services::expiry::ExpiryMonitor;
-use crate::services::gossip_keys::GossipKeys;
 use crate::state::{NodeHandles, ReloadLock};
 use crate::storage::default_dir;
 
@@ -35,6 +34,8 @@ const MAX_LOGGED_RULES: usize = 20;
 
 /// Maximum number of changed rules that an event lists.
 const MAX_EVENT_RULES: usize = 3;
+
+type LoadResult = Result<Result<Box<Loaded>, ConfigErrors>, JoinError>;
 
 /// Reads the node's configuration file again.
 pub(crate) struct Reloader {
@@ -47,7 +48,6 @@ pub(crate) struct Reloader {
     pub(crate) obsolete_overrides: Arc<ObsoleteOverrides>,
     pub(crate) check: Arc<ChangeCheck>,
     pub(crate) activator: Arc<PlanActivator>,
-    pub(crate) gossip_keys: Arc<GossipKeys>,
     pub(crate) files: Arc<FileRefresher>,
     /// The files referenced by a rejected configuration. Empty after a successful reload.
     pub(crate) rejected_files: Mutex<FileFingerprints>,
@@ -60,38 +60,73 @@ impl Reloader {
         self.reload_status.record_start();
         self.preflight.cancel_reload_retry();
         let client = self.reload_status.take_caller();
-        let outcome = caller::scope(client, Box::pin(self.read_and_apply(path))).await;
+        self.files.writes.accept_all();
+        let loaded = load(path).await;
+        caller::scope(client, Box::pin(self.finish_reload(path, loaded, Trigger::Requested))).await
+    }
+
+    /// Like [`Reloader::reload`], but returns `None` and changes nothing if the configuration or a
+    /// file that it references is being written.
+    pub(crate) async fn reload_if_complete(&self, path: &Path) -> Option<ReloadOutcome> {
+        let _guard = self.reload_lock.lock().await;
+        self.preflight.cancel_reload_retry();
+        let config_files = FileFingerprints::of_config(path);
+        if !self.files.are_complete(&config_files) {
+            return None;
+        }
+        let loaded = load(path).await;
+        let are_references_complete = match &loaded {
+            Ok(Ok(loaded)) => self.files.are_complete(&loaded.fingerprints),
+            Ok(Err(errors)) => self.files.are_complete(errors.fingerprints()),
+            Err(_) => true,
+        };
+        if !are_references_complete || !self.files.are_complete(&config_files) {
+            return None;
+        }
+        // A request waits for the result of the next reload, which must read the files after it.
+        if self.reload_status.has_pending_request() {
+            return None;
+        }
+        self.reload_status.record_start();
+        Some(self.finish_reload(path, loaded, Trigger::Automatic).await)
+    }
+
+    /// Applies or rejects the result of a load. The caller must hold `reload_lock`.
+    async fn finish_reload(
+        &self,
+        path: &Path,
+        loaded: LoadResult,
+        trigger: Trigger,
+    ) -> ReloadOutcome {
+        let outcome = Box::pin(self.apply_result(path, loaded, trigger)).await;
         // An error elsewhere in the configuration must not block certificate rotation. A successful
         // reload can have kept a GeoIP database, and the refresh then reports its broken file.
         if outcome == ReloadOutcome::Rejected || self.node.config.plan().has_broken_geoip_file() {
-            self.files.refresh_plan().await;
+            self.files.refresh_plan(trigger).await;
         } else {
             self.files.clear_errors();
         }
         outcome
     }
 
-    /// Reloads the gossip keys, then loads the configuration at `path` and applies it if it is
+    /// Reloads the gossip keys, then applies the configuration from `path` if it is
     /// valid and has changed. Reports the outcome in the log, the events and the status.
-    async fn read_and_apply(&self, path: &Path) -> ReloadOutcome {
+    async fn apply_result(
+        &self,
+        path: &Path,
+        loaded: LoadResult,
+        trigger: Trigger,
+    ) -> ReloadOutcome {
         // An error elsewhere in the configuration must not block key rotation.
-        let keys_result = self.gossip_keys.reload_keys();
-        let file = path.to_owned();
-        // Loading can take seconds, in which the control thread must serve probes.
-        let load = move || {
-            let loaded = tidegate_config::reload(&file);
-            release_free_memory();
-            loaded
+        let keys_result = self.files.reload_keys(trigger);
+        let Loaded { mut plan, warnings, fingerprints, .. } = match loaded {
+            Ok(Ok(loaded)) => *loaded,
+            Err(error) => return self.reject_reload(&error),
+            Ok(Err(errors)) => {
+                *self.rejected_files.lock() = errors.fingerprints().clone();
+                return self.reject_reload(&errors);
+            }
         };
-        let tidegate_config::Loaded { mut plan, warnings, fingerprints, .. } =
-            match spawn_blocking(load).await {
-                Ok(Ok(loaded)) => loaded,
-                Err(error) => return self.reject_reload(&error),
-                Ok(Err(errors)) => {
-                    *self.rejected_files.lock() = errors.fingerprints().clone();
-                    return self.reject_reload(&errors);
-                }
-            };
         *self.rejected_files.lock() =
             if keys_result.is_ok() { FileFingerprints::default() } else { fingerprints };
         if let Err(error) = keys_result {
@@ -241,7 +276,7 @@ impl Reloader {
     /// still be reloaded.
     pub(crate) async fn reload_without_file(&self) {
         tracing::info!(target: LOG_TARGET, "{PIPE_RELOAD_ERROR}; reloading only keys and certificates");
-        self.files.refresh_files().await;
+        self.files.refresh_files(Trigger::Requested).await;
     }
 
     /// Fingerprints of the files referenced by a rejected configuration. A change in one of them
@@ -257,6 +292,17 @@ impl Reloader {
         self.reload_status.record_rejected(reason);
         ReloadOutcome::Rejected
     }
+}
+
+/// Loads the configuration on another thread, because the control thread must keep serving probes.
+async fn load(path: &Path) -> LoadResult {
+    let file = path.to_owned();
+    let load = move || {
+        let loaded = tidegate_config::reload(&file).map(Box::new);
+        release_free_memory();
+        loaded
+    };
+    spawn_blocking(load).await
 }
 
 fn log_changes(changes: &ConfigChanges) {

@@ -12,6 +12,15 @@ const LOG_TARGET: &str = "tidegate::node::reload";
 pub(crate) const PIPE_RELOAD_ERROR: &str =
     "cannot reload a configuration that was read from standard input or a pipe";
 
+/// The cause of a reload.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Trigger {
+    /// A signal or a command, which loads the files as they are.
+    Requested,
+    /// The node itself, which must not load a file that is being written.
+    Automatic,
+}
+
 /// The result of a reload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReloadOutcome {

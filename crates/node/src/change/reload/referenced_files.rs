@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tidegate_base::common::events::EventKind;
-use tidegate_config::{FileError, FileKind, Refresh};
+use tidegate_base::common::time;
+use tidegate_config::{FileError, FileFingerprints, FileKind, Refresh, WriteMonitor};
 use tokio::task::spawn_blocking;
 
-use super::{LOG_TARGET, ReloadOutcome, log_error_lines};
+use super::{LOG_TARGET, ReloadOutcome, Trigger, log_error_lines};
 use crate::change::activator::PlanActivator;
 use crate::change::reload_status::ReloadStatus;
 use crate::services::certificate_fallbacks::CertificateFallbacks;
@@ -26,6 +27,7 @@ pub(crate) struct FileRefresher {
     pub(crate) activator: Arc<PlanActivator>,
     pub(crate) gossip_keys: Arc<GossipKeys>,
     pub(crate) rejections: Mutex<Vec<Rejection>>,
+    pub(crate) writes: Arc<WriteMonitor>,
 }
 
 /// A file whose previous content stays in use.
@@ -36,12 +38,28 @@ pub(crate) struct Rejection {
 
 impl FileRefresher {
     /// Reads all referenced files again, applies the valid ones, and reports the others.
-    pub(crate) async fn refresh_files(&self) -> ReloadOutcome {
+    pub(crate) async fn refresh_files(&self, trigger: Trigger) -> ReloadOutcome {
         // The keys are not part of the snapshot, so they need not wait for a reload.
-        let keys = self.gossip_keys.reload_keys();
+        let keys = self.reload_keys(trigger);
         let _guard = self.reload_lock.lock().await;
-        let outcome = self.refresh_plan().await;
+        let outcome = self.refresh_plan(trigger).await;
         if keys.is_ok() { outcome } else { ReloadOutcome::Rejected }
+    }
+
+    /// Reloads the gossip keys. An automatic reload skips a key file that is being written.
+    pub(super) fn reload_keys(&self, trigger: Trigger) -> Result<(), String> {
+        if trigger == Trigger::Automatic
+            && let Some(file) = self.gossip_keys.keys_file()
+            && !self.are_complete(&FileFingerprints::of([file.to_owned()]))
+        {
+            return Ok(());
+        }
+        self.gossip_keys.reload_keys()
+    }
+
+    /// Whether none of `files` is being written, or has been written since it was read.
+    pub(super) fn are_complete(&self, files: &FileFingerprints) -> bool {
+        self.writes.incomplete(time::now(), files).is_empty()
     }
 
     /// Records the errors of the files that saved copies stand in for. Call this before the admin API
@@ -74,12 +92,14 @@ impl FileRefresher {
     }
 
     /// Refreshes the files other than the key file. The caller must hold `reload_lock`.
-    pub(super) async fn refresh_plan(&self) -> ReloadOutcome {
-        let running = self.node.config.plan();
+    pub(super) async fn refresh_plan(&self, trigger: Trigger) -> ReloadOutcome {
+        let (running, writes) = (self.node.config.plan(), Arc::clone(&self.writes));
+        let refresh = move || match trigger {
+            Trigger::Requested => running.refresh_files(),
+            Trigger::Automatic => running.refresh_complete_files(&writes),
+        };
         // Indexing a GeoIP database takes seconds, in which the control thread must serve probes.
-        let Ok(Refresh { plan, changed, errors }) =
-            spawn_blocking(move || running.refresh_files()).await
-        else {
+        let Ok(Refresh { plan, changed, errors }) = spawn_blocking(refresh).await else {
             return ReloadOutcome::Rejected;
         };
         let mut rejections = Vec::from_iter(errors.into_iter().map(Rejection::from));
@@ -105,7 +125,9 @@ impl FileRefresher {
         if !changed.is_empty() {
             return ReloadOutcome::Applied;
         }
-        if let Some(Rejection { kind, .. }) = previous.first() {
+        if let Some(Rejection { kind, .. }) = previous.first()
+            && !self.writes.is_waiting()
+        {
             tracing::info!(target: LOG_TARGET, "{} are valid again and unchanged", label(*kind));
         }
         ReloadOutcome::Unchanged

@@ -103,6 +103,7 @@ impl Changes {
             activator: activator.clone(),
             gossip_keys: gossip_keys.clone(),
             rejections: Mutex::default(),
+            writes: Arc::default(),
         });
         let reloader = Arc::new(Reloader {
             node: core.node.clone(),
@@ -114,7 +115,6 @@ impl Changes {
             obsolete_overrides: obsolete_overrides.clone(),
             check: check.clone(),
             activator: activator.clone(),
-            gossip_keys: gossip_keys.clone(),
             files: files.clone(),
             rejected_files: Mutex::default(),
         });

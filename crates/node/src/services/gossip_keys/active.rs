@@ -186,7 +186,8 @@ impl GossipKeys {
         ))
     }
 
-    fn keys_file(&self) -> Option<&Path> {
+    /// The key file that was configured at startup.
+    pub(crate) fn keys_file(&self) -> Option<&Path> {
         Some(self.node.config.boot_plan.cluster.as_ref()?.keys_file()?)
     }
 
