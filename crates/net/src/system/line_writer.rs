@@ -59,6 +59,26 @@ impl<W: Write + AsFd> LineWriter<W> {
         LineWriter { output, thread_lock, is_holder_frozen: false }
     }
 
+    /// The wrapped output.
+    pub fn get_ref(&self) -> &W {
+        &self.output
+    }
+
+    /// Writes `lines` in atomic pieces, and adds the number of bytes that were accepted to `written`.
+    fn write_pieces(&mut self, lines: &[u8], written: &mut usize) -> io::Result<()> {
+        for mut piece in split_at_lines(lines, libc::PIPE_BUF) {
+            while !piece.is_empty() {
+                match self.output.write(piece) {
+                    Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+                    Ok(length) => (piece, *written) = (&piece[length..], *written + length),
+                    Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                    Err(error) => return Err(error),
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Takes the lock that excludes other processes, unless its holder is frozen.
     fn lock_output(&mut self) {
         let output = self.output.as_fd();
@@ -73,16 +93,19 @@ impl<W: Write + AsFd> LineWriter<W> {
 impl<W: Write + AsFd> Write for LineWriter<W> {
     fn write(&mut self, lines: &[u8]) -> io::Result<usize> {
         let Some(thread_lock) = self.thread_lock.clone() else { return self.output.write(lines) };
+        let mut written = 0;
         for turn in split_at_lines(lines, MAX_BYTES_PER_TURN) {
             let guard = thread_lock.lock();
             self.lock_output();
-            let result = split_at_lines(turn, libc::PIPE_BUF)
-                .try_for_each(|piece| self.output.write_all(piece));
+            let result = self.write_pieces(turn, &mut written);
             set_lock(self.output.as_fd(), WRITE_LOCK, libc::F_UNLCK);
             parking_lot::MutexGuard::unlock_fair(guard);
-            result?;
+            if let Err(error) = result {
+                // The caller must learn which lines were written. Its next write reports the error.
+                return if written == 0 { Err(error) } else { Ok(written) };
+            }
         }
-        Ok(lines.len())
+        Ok(written)
     }
 
     fn flush(&mut self) -> io::Result<()> {

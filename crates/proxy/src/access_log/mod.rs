@@ -10,31 +10,32 @@
 
 use std::convert::Infallible;
 use std::fs::File;
-use std::io::{self, Write};
+use std::io;
 use std::mem;
 use std::os::fd::AsFd;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 use tidegate_base::common::time;
 use tidegate_http::log_options::LogOptions;
-use tidegate_net::system::line_writer::LineWriter;
 
 use crate::plan::{AccessLogFormat, AccessLogOutput, AccessLogPlan};
 
 mod fields;
 mod file;
 mod format;
+mod output;
 mod record;
 mod syslog;
 pub mod tap;
 mod timestamps;
 
 pub use format::is_built_in_field;
+use output::Output;
 pub(crate) use record::{BackendNames, Record, RequestDetails, TlsDetails};
 use syslog::Syslog;
 use timestamps::Timestamps;
@@ -48,6 +49,10 @@ const BATCH_DELAY: Duration = Duration::from_millis(5);
 /// How long closing waits for the writer to flush. A pipe without a reader must not block a
 /// shutdown or a reload.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Interval between attempts to write to a full disk.
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+/// How long a closed log keeps trying. It leaves time to clean up within [`CLOSE_TIMEOUT`].
+const CLOSE_RETRY_TIMEOUT: Duration = Duration::from_millis(900);
 
 /// An open access log. Dropping the last reference waits up to 1 s for queued lines to be written.
 #[derive(Debug)]
@@ -82,7 +87,7 @@ struct LogBatch {
     /// The writer waits without a timeout, so the next record must wake it.
     is_writer_idle: bool,
     reopen: bool,
-    closing: bool,
+    closed_at: Option<Instant>,
 }
 
 impl AccessLog {
@@ -160,7 +165,7 @@ impl AccessLog {
 
 impl Drop for AccessLog {
     fn drop(&mut self) {
-        self.queue.pending.lock().closing = true;
+        self.queue.pending.lock().closed_at = Some(time::now());
         self.queue.wakeup.notify_one();
         let Some(writer) = self.writer.lock().take() else { return };
         if writer.exited.recv_timeout(CLOSE_TIMEOUT) == Err(mpsc::RecvTimeoutError::Timeout) {
@@ -198,45 +203,71 @@ impl Writer {
     }
 }
 
-/// The writer thread's loop: formats and writes each batch of records until the log is closed. A
-/// failed write drops the batch, and only the first failure in a row is logged.
+/// The writer thread's loop: formats and writes each batch of records until the log is closed. Only
+/// the first failure in a row is logged.
 fn run_writer(
     queue: &LogQueue,
     format: AccessLogFormat,
-    output: File,
+    file: File,
     open: &dyn Fn() -> io::Result<File>,
 ) {
-    let mut output = LineWriter::new(output);
+    let mut output = Output::new(file);
     let mut batch = Vec::new();
-    let mut buffer = Vec::new();
     let mut times = Timestamps::default();
     let mut is_failing = false;
     loop {
-        let (reopen, closing) = queue.next_batch(&mut batch);
-        if reopen {
-            match open() {
-                Ok(file) => output = LineWriter::new(file),
-                Err(error) => {
-                    tracing::error!(target: LOG_TARGET, %error, "cannot reopen the access log; still writing to the old file")
-                }
-            }
+        let (must_reopen, closing) = queue.next_batch(&mut batch);
+        if must_reopen {
+            reopen(&mut output, open);
         }
         for record in &batch {
-            format::write_line(format, record, &mut times, &mut buffer);
+            format::write_line(format, record, &mut times, &mut output.lines);
         }
-        match output.write_all(&buffer) {
+        match output.flush() {
             // An empty batch does not show that the output has recovered.
             Ok(()) => is_failing &= batch.is_empty(),
             Err(error) => {
-                queue.dropped.fetch_add(batch.len() as u64, Relaxed);
                 if !mem::replace(&mut is_failing, true) {
-                    tracing::error!(target: LOG_TARGET, %error, "cannot write the access log; dropping lines");
+                    tracing::error!(target: LOG_TARGET, %error, "cannot write the access log");
                 }
+                if output.can_recover() {
+                    retry(queue, &mut output, open);
+                }
+                queue.dropped.fetch_add(output.discard(), Relaxed);
             }
         }
-        buffer.clear();
         if closing {
             return;
+        }
+    }
+}
+
+/// Repeats a failed write until it succeeds, or the log must close. New lines wait in the queue.
+fn retry(queue: &LogQueue, output: &mut Output, open: &dyn Fn() -> io::Result<File>) {
+    loop {
+        let mut pending = queue.pending.lock();
+        if pending.closed_at.is_some_and(|at| time::now() >= at + CLOSE_RETRY_TIMEOUT) {
+            return;
+        }
+        queue.wakeup.wait_for(&mut pending, RETRY_INTERVAL);
+        let must_reopen = mem::take(&mut pending.reopen);
+        drop(pending);
+        // A rotated file gets the rest of its last line if there is room by now.
+        let is_written = output.flush().is_ok();
+        if must_reopen {
+            reopen(output, open);
+        }
+        if is_written {
+            return;
+        }
+    }
+}
+
+fn reopen(output: &mut Output, open: &dyn Fn() -> io::Result<File>) {
+    match open() {
+        Ok(file) => output.switch_to(file),
+        Err(error) => {
+            tracing::error!(target: LOG_TARGET, %error, "cannot reopen the access log; still writing to the old file")
         }
     }
 }
@@ -262,16 +293,20 @@ impl LogQueue {
         let is_busy = batch.len() > 1;
         batch.clear();
         let mut pending = self.pending.lock();
-        while !is_busy && pending.records.is_empty() && !pending.closing && !pending.reopen {
+        while !is_busy
+            && pending.records.is_empty()
+            && pending.closed_at.is_none()
+            && !pending.reopen
+        {
             pending.is_writer_idle = true;
             self.wakeup.wait(&mut pending);
         }
         pending.is_writer_idle = false;
-        if !pending.closing {
+        if pending.closed_at.is_none() {
             self.wakeup.wait_for(&mut pending, BATCH_DELAY);
         }
         mem::swap(&mut pending.records, batch);
-        (mem::take(&mut pending.reopen), pending.closing)
+        (mem::take(&mut pending.reopen), pending.closed_at.is_some())
     }
 }
 
