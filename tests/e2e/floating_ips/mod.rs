@@ -1,5 +1,6 @@
 //! Floating IPs with real processes, in network namespaces on a bridge.
 
+mod blocked_gossip;
 mod client;
 mod diagnosis;
 mod failover;

@@ -12,7 +12,7 @@ use ipnet::IpNet;
 use crate::wire::records::{Attachment, Reach};
 
 /// Shorter than the takeover timeout, so that a node's claim already shows that it is isolated.
-const REACH_TIMEOUT: Duration = Duration::from_millis(250);
+pub(super) const REACH_TIMEOUT: Duration = Duration::from_millis(250);
 const ATTACHMENT_TIMEOUT: Duration = Duration::from_millis(750);
 /// Silence that confirms that gossip depended on a lost link. Leaves time for an inquiry and its
 /// objection before the takeover timeout.

@@ -6,15 +6,18 @@
 //! ```
 //!
 //! The elections do not use SWIM's failure detection, which takes seconds. They also need no
-//! quorum, so each side of a partition elects a holder. `docs/internals/cluster.md` describes the
+//! quorum, so each side of a split Ethernet elects a holder. `docs/internals/cluster.md` describes the
 //! protocol.
 
+#[cfg(test)]
+mod blocked_gossip_tests;
 mod connectivity;
 mod coverage;
 #[cfg(test)]
 mod coverage_tests;
 mod detours;
 mod election;
+mod link_report;
 #[cfg(test)]
 mod partial_failure_tests;
 mod plan;
@@ -31,6 +34,7 @@ mod tests;
 pub use self::connectivity::Observation;
 pub use self::coverage::Pools;
 pub use self::election::HEARTBEAT_INTERVAL;
+pub use self::link_report::{LINK_REPORT_LENGTH, LinkReport};
 pub use self::plan::FloatingIpPlan;
 pub(crate) use self::protocol::FloatingIpProtocol;
 pub use self::shared::{ElectionView, FloatingIps, Hosts, Successor};

@@ -169,6 +169,10 @@ impl FloatingIpProtocol {
         if cx.sessions.is_none() || (state.elections.is_empty() && self.sent_rows.is_empty()) {
             return None;
         }
+        let peers = || cx.members.rows().filter(|row| row.identity.actor != cx.local.actor);
+        let alive = peers().filter(|row| row.state == MemberState::Alive).count();
+        let known = peers().filter(|row| row.state != MemberState::Left).count();
+        state.elections.values_mut().for_each(|election| election.members = (alive, known));
         let turn = state.elections.values_mut().filter_map(|election| election.poll(now)).min();
         let holdings: Vec<_> = state
             .elections

@@ -16,6 +16,7 @@ use super::connectivity::Observation;
 use super::coverage::Pools;
 use super::detours::Detours;
 use super::election::Election;
+use super::link_report::LinkReport;
 use super::plan::{FloatingIpPlan, aliases};
 use super::tenure::{Cause, Holding, MoveError, SavedElection};
 use crate::membership::identity::Identity;
@@ -62,6 +63,10 @@ pub struct ElectionView {
     pub must_object: bool,
     /// Whether this node must look for a better holder whose heartbeats it does not receive.
     pub must_inquire: bool,
+    /// The report to broadcast on the address's link after each change, and at this interval.
+    pub link_report: Option<(LinkReport, Duration)>,
+    /// Whether another node on the link holds the address, although its gossip does not arrive.
+    pub has_unheard_holder: bool,
     /// Whether another node is better connected to the address's network.
     pub is_cut_off: bool,
     /// Whether another node serves all pools that this node serves, and more.
@@ -261,6 +266,11 @@ impl FloatingIps {
         self.update_election(address, |election| election.receive_inquiry(now));
     }
 
+    /// Handles a report that has arrived on the link of `address`.
+    pub fn receive_link_report(&self, now: Instant, address: IpAddr, report: LinkReport) {
+        self.update_election(address, |election| election.receive_link_report(now, report));
+    }
+
     /// Reports that a call of this node's hook has started or ended. Ended calls are counted, so
     /// that peers notice even a call that runs between two heartbeats.
     pub fn set_hook_running(&self, address: IpAddr, is_running: bool) {
@@ -372,6 +382,10 @@ impl FloatingIps {
             successor_of,
             must_object: election.must_object(now),
             must_inquire: election.must_inquire(now),
+            link_report: election.link_report(now).map(|(report, interval)| {
+                (LinkReport { is_upgrading: state.is_upgrading, ..report }, interval)
+            }),
+            has_unheard_holder: election.has_unheard_holder(now),
             is_cut_off: election.is_cut_off(now),
             lacks_pools: election.coverage.any_serves_more(now),
             expects_reroute: election.expects_reroute(),

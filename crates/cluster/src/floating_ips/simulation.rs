@@ -8,6 +8,7 @@ use tidegate_base::common::{NodeId, time};
 
 use super::connectivity::Observation;
 use super::election::{Election, HEARTBEAT_INTERVAL, STANDBY_INTERVAL, TAKEOVER_TIMEOUT};
+use super::link_report::LinkReport;
 use crate::wire::records::{Condition, Fitness, HeartbeatRow, PoolReport};
 
 const STEP: Duration = Duration::from_millis(10);
@@ -27,6 +28,8 @@ pub(super) struct Simulation {
     pub(super) has_icmp: bool,
     /// How often any node has become the holder.
     pub(super) claims: usize,
+    /// The senders and recipients between which a firewall drops gossip.
+    blocked: Vec<(usize, usize)>,
     /// Arrival time, sender, recipient and content, in the order of sending.
     in_flight: Vec<(Instant, usize, usize, Message, Option<PoolReport>)>,
 }
@@ -40,6 +43,9 @@ pub(super) struct SimNode {
     pub(super) failure: Option<Failure>,
     observed: Observation,
     sent: Option<(Instant, Message)>,
+    reported: Option<(Instant, LinkReport)>,
+    /// The reports that have arrived on the link.
+    reports: Vec<LinkReport>,
 }
 
 /// A partial failure of a node's network.
@@ -89,6 +95,8 @@ impl Simulation {
                 failure: None,
                 observed: Observation::default(),
                 sent: None,
+                reported: None,
+                reports: Vec::new(),
             }
         };
         let mut simulation = Simulation {
@@ -99,6 +107,7 @@ impl Simulation {
             timeout: TAKEOVER_TIMEOUT,
             has_icmp,
             claims: 0,
+            blocked: Vec::new(),
             in_flight: Vec::new(),
         };
         simulation.run(1500);
@@ -121,12 +130,20 @@ impl Simulation {
         self.nodes[index].election.set_fitness(self.now, fitness);
     }
 
+    /// Drops the gossip of exactly those senders and recipients that `is_blocked` selects.
+    pub(super) fn block_gossip(&mut self, is_blocked: impl Fn(usize, usize) -> bool) {
+        let count = self.nodes.len();
+        let pairs = (0..count).flat_map(|from| (0..count).map(move |to| (from, to)));
+        self.blocked = pairs.filter(|(from, to)| is_blocked(*from, *to)).collect();
+    }
+
     pub(super) fn run(&mut self, ms: u64) {
         for _ in 0..ms / STEP.as_millis() as u64 {
             self.now += STEP;
             for index in 0..self.nodes.len() {
                 if self.nodes[index].paused_until <= self.now {
                     self.probe(index);
+                    self.exchange_reports(index);
                     self.run_node(index);
                 }
             }
@@ -169,6 +186,27 @@ impl Simulation {
         node.election.connectivity.observe(node.observed);
     }
 
+    /// Reads the reports that a node has received, and broadcasts its own if that is due.
+    fn exchange_reports(&mut self, index: usize) {
+        let (now, node) = (self.now, &mut self.nodes[index]);
+        for report in node.reports.drain(..) {
+            node.election.receive_link_report(now, report);
+        }
+        let Some((report, interval)) = node.election.link_report(now) else { return };
+        if node.failure == Some(Failure::Detached)
+            || node.reported.is_some_and(|(at, sent)| sent == report && now < at + interval)
+        {
+            return;
+        }
+        node.reported = Some((now, report));
+        let side = node.side;
+        for node in &mut self.nodes {
+            if node.side == side && node.failure != Some(Failure::Detached) {
+                node.reports.push(report);
+            }
+        }
+    }
+
     fn run_node(&mut self, index: usize) {
         let (now, node) = (self.now, &mut self.nodes[index]);
         let term = |node: &SimNode| node.election.holding().map(|holding| holding.first_term);
@@ -206,6 +244,7 @@ impl Simulation {
                 || [index, to]
                     .iter()
                     .any(|end| self.nodes[*end].failure == Some(Failure::Unplugged))
+                || self.blocked.contains(&(index, to))
                 || self.nodes[to].side != self.nodes[index].side;
             if !is_dropped && !self.rng.random_bool(self.loss) {
                 let delay = Duration::from_millis(self.rng.random_range(0..=10));

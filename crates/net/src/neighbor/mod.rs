@@ -2,6 +2,7 @@
 //! (RFC 4861).
 
 use std::io::{self, Read as _};
+use std::mem::MaybeUninit;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -48,10 +49,18 @@ impl Announcer {
         send(&self.0, interface, packet)
     }
 
-    /// Returns the ARP packets that have arrived, without blocking.
-    pub fn receive(&mut self) -> Vec<Arp> {
-        let mut buffer = [0; 64];
-        let read = |_| self.0.read(&mut buffer).ok().map(|length| Arp::decode(&buffer[..length]));
+    /// Returns the ARP packets that have arrived, each with the index of its interface, without blocking.
+    pub fn receive(&mut self) -> Vec<(u32, Arp)> {
+        let mut buffer = [MaybeUninit::new(0_u8); 128];
+        let read = |_| {
+            let (length, source) = self.0.recv_from(&mut buffer).ok()?;
+            // SAFETY: every byte was initialized when the buffer was created.
+            let bytes = buffer.map(|byte| unsafe { byte.assume_init() });
+            let mut source = source.as_storage();
+            // SAFETY: a packet socket reports a `sockaddr_ll`, and the rest of the storage is zeroed.
+            let interface = unsafe { source.view_as::<libc::sockaddr_ll>() }.sll_ifindex as u32;
+            Some(Arp::decode(&bytes[..length]).map(|packet| (interface, packet)))
+        };
         (0..MAX_BATCH_SIZE).map_while(read).flatten().collect()
     }
 }

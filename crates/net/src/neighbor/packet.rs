@@ -5,6 +5,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 /// An Ethernet address.
 pub type Mac = [u8; 6];
 
+/// A node's encoded state in the election for a floating IP.
+pub type Report = [u8; 24];
+
 pub(super) const ETHER_TYPE_ARP: u16 = 0x0806;
 const ETHER_TYPE_IPV6: u16 = 0x86dd;
 /// Hardware type Ethernet, protocol IPv4, and the lengths of their addresses.
@@ -15,6 +18,7 @@ const ARP_REPLY: [u8; 2] = [0, 2];
 const ARP_EXPERIMENT: [u8; 2] = [0, 24];
 const OBJECTION_TAG: &[u8] = b"tgno";
 const INQUIRY_TAG: &[u8] = b"tgwh";
+const REPORT_TAG: &[u8] = b"tgre";
 const IPV6_HEADER_LENGTH: usize = 40;
 const ICMPV6: u8 = 58;
 const NEIGHBOR_SOLICITATION: u8 = 135;
@@ -46,6 +50,8 @@ pub enum Arp {
     Objection(IpAddr),
     /// An [`inquiry`] concerning this floating IP.
     Inquiry(IpAddr),
+    /// A [`report`] concerning this floating IP.
+    Report(IpAddr, Report),
 }
 
 impl Arp {
@@ -58,10 +64,12 @@ impl Arp {
             ARP_REPLY => Some(Arp::Reply(sender, *body.get(10..)?.first_chunk()?)),
             ARP_EXPERIMENT => {
                 let (tag, address) = body.get(20..)?.split_at_checked(OBJECTION_TAG.len())?;
-                let address = IpAddr::from(*address.first_chunk::<16>()?).to_canonical();
+                let (address, rest) = address.split_first_chunk::<16>()?;
+                let address = IpAddr::from(*address).to_canonical();
                 match tag {
                     OBJECTION_TAG => Some(Arp::Objection(address)),
                     INQUIRY_TAG => Some(Arp::Inquiry(address)),
+                    REPORT_TAG => Some(Arp::Report(address, *rest.first_chunk()?)),
                     _ => None,
                 }
             }
@@ -79,6 +87,13 @@ pub fn objection(mac: Mac, address: IpAddr) -> Packet {
 /// Returns a request for an [`objection`].
 pub fn inquiry(mac: Mac, address: IpAddr) -> Packet {
     tagged(INQUIRY_TAG, mac, address)
+}
+
+/// Returns a packet that carries `report` to the other candidates for `address`.
+pub fn report(mac: Mac, address: IpAddr, report: &Report) -> Packet {
+    let mut packet = tagged(REPORT_TAG, mac, address);
+    packet.payload.extend_from_slice(report);
+    packet
 }
 
 /// Builds a broadcast ARP packet with the experimental operation code. `tag` and `address` follow
@@ -177,12 +192,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn objection_round_trips_and_claims_no_address() {
+    fn objection_and_report_round_trip_and_claim_no_address() {
         for address in ["10.0.0.100", "fd00::100"].map(|address| address.parse().unwrap()) {
-            let payload = objection([2; 6], address).payload;
-            assert_eq!(Arp::decode(&payload), Some(Arp::Objection(address)));
-            assert_eq!(owner(&payload, address), None);
-            assert!((0..payload.len()).all(|length| Arp::decode(&payload[..length]).is_none()));
+            for (Packet { payload, .. }, decoded) in [
+                (objection([2; 6], address), Arp::Objection(address)),
+                (report([2; 6], address, &[7; 24]), Arp::Report(address, [7; 24])),
+            ] {
+                assert_eq!(Arp::decode(&payload), Some(decoded));
+                assert_eq!(owner(&payload, address), None);
+                assert!((0..payload.len()).all(|length| Arp::decode(&payload[..length]).is_none()));
+            }
         }
     }
 

@@ -1,15 +1,15 @@
 //! Seeds for the parsers that floating IPs use.
 
-use tidegate_net::neighbor::packet::{announcement, objection, probe};
+use tidegate_net::neighbor::packet::{announcement, objection, probe, report};
 use tidegate_net::netlink::message::{decode, decode_sockets};
 
 use crate::fuzzed::targets::net::neighbor::ADDRESSES;
 
 pub(super) fn neighbor_packets() -> Vec<Vec<u8>> {
     let (mac, addresses) = ([2, 0, 0, 0, 0, 1], ADDRESSES.map(|address| address.parse().unwrap()));
-    let packets = addresses
-        .into_iter()
-        .flat_map(|ip| [announcement(mac, ip), probe(mac, ip), objection(mac, ip)]);
+    let packets = addresses.into_iter().flat_map(|ip| {
+        [announcement(mac, ip), probe(mac, ip), objection(mac, ip), report(mac, ip, &[1; 24])]
+    });
     packets.map(|packet| packet.payload).collect()
 }
 

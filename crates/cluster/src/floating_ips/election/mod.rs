@@ -2,6 +2,7 @@
 
 mod arrival;
 mod disputes;
+mod link;
 mod ranking;
 
 use std::collections::BTreeMap;
@@ -11,6 +12,7 @@ use std::time::{Duration, Instant};
 use tidegate_base::common::NodeId;
 
 use self::arrival::{Arrival, TENTATIVE_TERM};
+use self::link::LinkPeers;
 use super::connectivity::Connectivity;
 use super::coverage::Coverage;
 use super::reroutes::Reroutes;
@@ -89,6 +91,9 @@ pub(super) struct Election {
     objected_until: Instant,
     /// Until when a node that cannot hear the holder is known to exist.
     inquired_until: Instant,
+    link: LinkPeers,
+    /// The number of other members that are alive, and the number that have not left.
+    pub(super) members: (usize, usize),
     pub(super) reroutes: Reroutes,
     pub(super) connectivity: Connectivity,
     pub(super) coverage: Coverage,
@@ -117,6 +122,8 @@ impl Election {
             last_alive: now,
             objected_until: now,
             inquired_until: now,
+            link: LinkPeers::default(),
+            members: (0, 0),
             reroutes: Reroutes::default(),
             connectivity: Connectivity::default(),
             coverage: Coverage::default(),
@@ -158,6 +165,7 @@ impl Election {
         let recent = previous.filter(|peer| peer.is_live(now));
         let peer = self.assess(now, recent, (row, condition), timeout);
         self.peers.insert(from, peer);
+        self.link.supersede(from);
         match (previous.and_then(|peer| peer.condition), condition) {
             (Some(previous), Some(current)) => self.reroutes.observe(previous.hook, current.hook),
             // Without the details, this node cannot know when the holder's hook runs.
@@ -227,6 +235,7 @@ impl Election {
     pub(super) fn remove_peer(&mut self, now: Instant, node: NodeId, cause: Cause) {
         self.coverage.remove(node);
         let Some(mut peer) = self.peers.remove(&node) else { return };
+        self.link.remove(now, node);
         // A holder that drops the address from its configuration is about to run `release`.
         if peer.take_running_hook() || (peer.row.holds && cause == Cause::Vacant) {
             self.reroutes.expect_unreported_call(now);
@@ -261,13 +270,15 @@ impl Election {
         self.detect_pause(now);
         self.poll_reroutes(now);
         self.poll_arrival(now);
+        self.poll_link(now);
         if self.holding.is_some() || !can_claim(self.fitness) {
             return None;
         }
         // In the first election, the preferred node may have started later and still be listening.
         let step = if self.term == 0 { LISTEN_PERIOD + TAKEOVER_STEP } else { TAKEOVER_STEP };
         let start = self.vacancy.0.max(self.listen_until).max(self.stale_until);
-        let turn = start.max(self.objected_until) + step * self.rank(now);
+        let start = start.max(self.objected_until).max(self.link.claim_expiry().unwrap_or(start));
+        let turn = start + step * (self.rank(now) + self.link_rank(now));
         if now < turn {
             return Some(turn);
         }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use ipnet::IpNet;
 use tidegate_base::common::time;
-use tidegate_cluster::floating_ips::{FloatingIps, Hosts, Observation};
+use tidegate_cluster::floating_ips::{FloatingIps, Hosts, LinkReport, Observation};
 use tidegate_net::neighbor::Announcer;
 use tidegate_net::neighbor::echo::EchoSocket;
 use tidegate_net::neighbor::packet::{ALL_NODES, Arp, arp_request};
@@ -25,8 +25,8 @@ type NetworkId = (u32, IpNet);
 #[derive(Default)]
 pub(super) struct Probes {
     networks: BTreeMap<NetworkId, Network>,
-    /// The network of each usable floating IP, if it has one.
-    assignments: Vec<(IpAddr, Option<NetworkId>)>,
+    /// The interface index of each usable floating IP, and its network if it has one.
+    assignments: Vec<(IpAddr, u32, Option<NetworkId>)>,
     /// Local and floating addresses, which prove nothing.
     excluded: BTreeSet<IpAddr>,
     remote: Hosts,
@@ -58,7 +58,7 @@ impl Probes {
         for &(ip, link) in ips {
             let Some(link) = link else { continue };
             let Some(local) = local_network(ip, link, host) else {
-                self.assignments.push((ip, None));
+                self.assignments.push((ip, link.index, None));
                 continue;
             };
             let id = (link.index, local);
@@ -66,15 +66,16 @@ impl Probes {
             if !is_current {
                 self.networks.extend(Network::open(link, local).map(|network| (id, network)));
             }
-            self.assignments.push((ip, Some(id)));
+            self.assignments.push((ip, link.index, Some(id)));
         }
-        self.networks.retain(|id, _| self.assignments.iter().any(|(_, used)| *used == Some(*id)));
+        self.networks.retain(|id, _| self.assignments.iter().any(|(.., used)| *used == Some(*id)));
     }
 
     /// Passes the replies to the elections, and sends the probes that are due. Returns when the
     /// next ones are due.
     pub(super) fn poll(&mut self, elections: &FloatingIps, announcer: &mut Announcer) -> Instant {
-        let (now, packets) = (time::now(), announcer.receive());
+        let (now, received) = (time::now(), announcer.receive());
+        let packets: Vec<_> = received.iter().map(|(_, packet)| *packet).collect();
         // A reply may have been queued for a while, so it counts from the time of the request.
         let sent_at = self.last_round.unwrap_or(now);
         for network in self.networks.values_mut() {
@@ -90,7 +91,7 @@ impl Probes {
                 }
             }
         }
-        for (ip, id) in &self.assignments {
+        for (ip, interface, id) in &self.assignments {
             let network = id.and_then(|id| self.networks.get(&id));
             elections.observe(*ip, network.map(|network| network.observed).unwrap_or_default());
             if packets.contains(&Arp::Inquiry(*ip)) {
@@ -99,6 +100,16 @@ impl Probes {
             }
             if packets.contains(&Arp::Objection(*ip)) {
                 elections.receive_objection(now, *ip);
+            }
+            for (arrived_on, packet) in &received {
+                // Another network may use the same address, and its hosts must not affect this one.
+                if let Arp::Report(address, bytes) = packet
+                    && (address, arrived_on) == (ip, interface)
+                    && let Some(report) = LinkReport::from_bytes(bytes)
+                {
+                    self.is_active = true;
+                    elections.receive_link_report(now, *ip, report);
+                }
             }
         }
         self.last_round.unwrap_or(now) + ROUND_INTERVAL
@@ -155,7 +166,7 @@ impl Network {
             let (from, is_reply) = match *packet {
                 Arp::Request(from) => (IpAddr::V4(from), false),
                 Arp::Reply(from, to) => (IpAddr::V4(from), Some(to) == self.link.mac),
-                Arp::Objection(_) | Arp::Inquiry(_) => continue,
+                Arp::Objection(_) | Arp::Inquiry(_) | Arp::Report(..) => continue,
             };
             if !self.local.contains(&from) || excluded.contains(&from) {
                 continue;

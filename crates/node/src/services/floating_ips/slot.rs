@@ -4,8 +4,10 @@ use std::time::{Duration, Instant};
 
 use tidegate_base::common::events::EventKind;
 use tidegate_base::common::time;
-use tidegate_cluster::floating_ips::{Cause, ElectionView, Fitness, FloatingIpPlan, Holding};
-use tidegate_net::neighbor::packet::{inquiry, objection};
+use tidegate_cluster::floating_ips::{
+    Cause, ElectionView, Fitness, FloatingIpPlan, Holding, LinkReport,
+};
+use tidegate_net::neighbor::packet::{self, inquiry, objection};
 use tidegate_net::netlink::Link;
 use tidegate_net::netlink::reset::ConnectionReset;
 
@@ -38,6 +40,8 @@ pub(super) struct Slot {
     problem: Option<Problem>,
     warning: Warning,
     inquired_at: Option<Instant>,
+    /// The last report on the link, and when it was sent.
+    reported: Option<(LinkReport, Instant)>,
     retry_at: Option<Instant>,
     lease: Option<Lease>,
     stranded: Option<StrandedSessions>,
@@ -72,6 +76,7 @@ impl Slot {
             problem: None,
             warning: Warning::default(),
             inquired_at: None,
+            reported: None,
             retry_at: None,
             lease: None,
             stranded: None,
@@ -164,6 +169,7 @@ impl Slot {
             self.stranded = Some(StrandedSessions::default());
         }
         self.inquire(now, sockets, view);
+        self.send_link_report(now, sockets, view);
         let (Some(holding), Some(link)) = (view.holding, self.link.clone()) else {
             return self.step_down(context, sockets, view);
         };
@@ -291,6 +297,19 @@ impl Slot {
         }
     }
 
+    /// Broadcasts this node's state in the election if it has changed, or its interval has passed.
+    fn send_link_report(&mut self, now: Instant, sockets: &Sockets, view: &ElectionView) {
+        if let Some((report, interval)) = view.link_report
+            && self.reported.is_none_or(|(sent, at)| sent != report || now >= at + interval)
+            && let Some(Link { index, mac: Some(mac), .. }) = self.link
+        {
+            self.reported = Some((report, now));
+            let packet = packet::report(mac, self.plan.address, &report.to_bytes());
+            // The report is repeated, so a failure needs no handling.
+            let _ = sockets.announcer.send(index, &packet);
+        }
+    }
+
     /// Takes the next step in giving up the address: waits briefly for clients to switch to the new
     /// holder, closes the UDP and QUIC sessions, resets the TCP connections, and finally removes
     /// the address. Returns when the next step is due, or `None` if nothing is left to do.
@@ -304,7 +323,8 @@ impl Slot {
         // The sessions that an interface failure has stranded cannot continue once another node
         // holds the address.
         if let Some(stranded) = &self.stranded
-            && view.holder.as_ref().is_some_and(|holder| *holder != context.name)
+            && (view.has_unheard_holder
+                || view.holder.as_ref().is_some_and(|holder| *holder != context.name))
         {
             if stranded.reset.is_none() {
                 context.close_datagram_sessions(self.plan.address);
@@ -322,6 +342,9 @@ impl Slot {
                 format!("{holder} holds it now")
             }
             (None, None) if view.is_cut_off => "the node is cut off from the network".to_owned(),
+            (None, None) if view.has_unheard_holder => {
+                "another node on the link holds it".to_owned()
+            }
             (None, None) => "the node is no longer a candidate".to_owned(),
         };
         // Without a usable interface no reset arrives, and the connections may survive the outage.

@@ -52,6 +52,10 @@ pub(super) fn find(
         let fix =
             "check the switch port and VLAN, and that the firewall allows gossip and ICMP echo";
         Some(Problem::new("this node is cut off from the address's network", fix))
+    } else if view.has_unheard_holder {
+        let fix =
+            "allow the gossip port in the firewalls, and check that both nodes are in one cluster";
+        Some(Problem::new("another node holds the address, but its gossip does not arrive", fix))
     } else if pools.lacks_listener {
         let fix = "add the address to a rule's `listen`, or use `[::]:PORT` for all addresses";
         Some(Problem::new("no rule on this node listens on the address", fix))
