@@ -35,6 +35,7 @@ mod protocols;
 mod reload;
 mod resources;
 mod shared_config;
+mod unfinished_files;
 mod upgrade;
 
 use tidegate_test_support::{grpc, pages, ports};
