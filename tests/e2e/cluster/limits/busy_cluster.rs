@@ -101,13 +101,15 @@ rules:
     /// Sends each new key in `keys` to every node once, and requires an exact countdown from `quota`.
     #[track_caller]
     pub(super) fn assert_countdown(&self, keys: Range<usize>, quota: usize) {
-        for key in keys {
-            for (sent, node) in (1..).zip(ALL_NODES) {
+        for (sent, node) in (1..).zip(ALL_NODES) {
+            for key in keys.clone() {
                 let address = self.cluster.web[(key + node) % ALL_NODES.len()];
                 let response = request(&mut connect(address), address, key);
                 let expected = format!(";r={};", quota - sent);
                 assert!(response.joined("ratelimit").contains(&expected), "{}", response.head);
             }
+            // The count is exact for up to two requests per second.
+            thread::sleep(Duration::from_millis(500));
         }
     }
 

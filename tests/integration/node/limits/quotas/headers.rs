@@ -1,9 +1,11 @@
 //! The `RateLimit` headers of three nodes that admit requests from their leases.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use http::Request;
 use tidegate_test_support::response::Response;
+use tokio::time::sleep;
 
 use super::*;
 use crate::node::cluster::start_three_nodes;
@@ -69,22 +71,22 @@ async fn proxied_local_and_cached_responses_state_the_count_of_the_cluster() {
     for node in &nodes {
         get(node, &ca, Protocol::Http1, "/cached?k=first").await;
     }
-    let mut key = 0;
-    for protocol in [Protocol::Http1, Protocol::Http2, Protocol::Http3] {
-        for path in ["/proxied", "/local", "/cached"].repeat(3) {
-            for node in &nodes {
-                wait_until("the node uses leases", || async {
-                    node.metrics().await.contains("tidegate_limit_leases_active 1")
-                })
-                .await;
-            }
-            key += 1;
-            for (node, left) in nodes.iter().zip([99, 98, 97]) {
-                let response = get(node, &ca, protocol, &format!("{path}?k={key}")).await;
-                let context = format!("{protocol:?} {path}:\n{}", response.head);
-                assert!(response.joined("ratelimit").contains(&format!(";r={left};")), "{context}");
-                assert_eq!(response.has_cache_status("hit"), path == "/cached", "{context}");
-            }
+    let cases = [Protocol::Http1, Protocol::Http2, Protocol::Http3]
+        .map(|protocol| ["/proxied", "/local", "/cached"].map(|path| (protocol, path)));
+    // Several keys per case make sure that another node owns one of them.
+    let cases = cases.as_flattened().repeat(3);
+    for (node, left) in nodes.iter().zip([99, 98, 97]) {
+        for (key, &(protocol, path)) in cases.iter().enumerate() {
+            wait_until("the node uses leases", || async {
+                node.metrics().await.contains("tidegate_limit_leases_active 1")
+            })
+            .await;
+            let response = get(node, &ca, protocol, &format!("{path}?k={key}")).await;
+            let context = format!("{protocol:?} {path}:\n{}", response.head);
+            assert!(response.joined("ratelimit").contains(&format!(";r={left};")), "{context}");
+            assert_eq!(response.has_cache_status("hit"), path == "/cached", "{context}");
         }
+        // The count is exact for up to two requests per second.
+        sleep(Duration::from_millis(500)).await;
     }
 }
