@@ -124,10 +124,7 @@ fn assert_stranger_stays_out(members: &[Member], seed: &Member, reason: &str, ba
 }
 
 fn generate_keys(file: &Path) {
-    run(
-        Command::new(binary()).args(["keys", "generate", "--keep-usage", "--file"]).arg(file),
-        TIMEOUT,
-    );
+    run(Command::new(binary()).args(["keys", "generate", "--file"]).arg(file), TIMEOUT);
 }
 
 #[test]

@@ -1,14 +1,18 @@
 //! Upgrades that also edit a rate limit.
 
 use std::net::SocketAddr;
+use std::path::Path;
+use std::process::Command;
 use std::{fs, thread};
 
 use serde_json::Value;
 use tidegate_test_support::cluster::with_secret;
 
 use super::{TIMEOUT, UpgradableNode, get, wait_until};
+use crate::earlier_releases::previous_release;
+use crate::harness::host::Host;
 use crate::harness::server::free_loopback_addr;
-use crate::harness::{acquire_permit, binary};
+use crate::harness::{Requirement, acquire_permit, binary, run};
 
 const OVERRIDE: &str = "overrides: { 127.0.0.1: 7000000 }";
 
@@ -91,7 +95,45 @@ fn upgrade_warns_about_edits_that_the_file_watcher_has_reloaded() {
     });
     let output = node.command("upgrade").unwrap();
     assert!(output.contains("to 1h (already applied by the last reload)"), "{output}");
-    assert_eq!(output.matches("adding `cluster` restarts").count(), 1, "{output}");
+    assert_eq!(output.matches("usage counts").count(), 1, "{output}");
     let output = node.command("upgrade").unwrap();
     assert!(!output.contains("usage counts"), "{output}");
+}
+
+#[test]
+#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+fn upgrade_that_renames_the_rule_and_adds_a_cluster_keeps_the_usage() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
+    assert_usage_follows_into_a_cluster(&binary());
+}
+
+#[test]
+#[ignore = "release: needs the previous release"]
+fn usage_of_the_previous_release_follows_a_rename_into_a_cluster() {
+    let Some(_permit) = acquire_permit(&[Requirement::EarlierReleases]) else { return };
+    assert_usage_follows_into_a_cluster(&previous_release());
+}
+
+/// Starts a standalone node with the binary `first`, and edits its file during an upgrade.
+fn assert_usage_follows_into_a_cluster(first: &Path) {
+    let (mut node, web) =
+        (UpgradableNode::stopped(Host::local(), "n", first), free_loopback_addr());
+    let config = format!(
+        "admin: {{ listen: '{}' }}\nstate_dir: state\nrules: [{{ name: api, listen: '{web}', protocol: http, \
+         routes: [{{ respond: 200 }}], rate_limit: {{ type: fixed_window, limit: 5, window: 300d }} }}]\n",
+        node.admin
+    );
+    fs::write(node.config_path(), &config).unwrap();
+    node.spawn(Command::new);
+    node.wait_ready();
+    assert_eq!([(); 3].map(|()| get(web, "/")), [200; 3]);
+
+    let cluster = format!("cluster: {{ node_name: n, bind_addr: '{}' }}\n", free_loopback_addr());
+    let edited = with_secret(&(config.replace("name: api", "name: public") + &cluster));
+    fs::write(node.path("edited"), edited).unwrap();
+    node.install_script(&format!("mv edited lb.yaml; exec {:?} \"$@\"", binary()));
+    let admin = format!("http://{}", node.admin);
+    let output = run(Command::new(first).args(["upgrade", "--admin", &admin]), TIMEOUT);
+    assert!(!output.contains("usage counts"), "{output}");
+    assert_eq!([(); 3].map(|()| get(web, "/")), [200, 200, 429]);
 }

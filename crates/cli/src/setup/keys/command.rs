@@ -60,7 +60,7 @@ impl KeysFileArgs {
 pub(crate) struct GenerateArgs {
     #[command(flatten)]
     keys_file: KeysFileArgs,
-    /// Keep the rate limit usage of a cluster that has run without a key so far
+    /// Keep the sticky cookie names and per-client counts of a cluster that has run without a key so far
     #[arg(long)]
     keep_usage: bool,
     /// Also create an admin token in this file, unless the file exists

@@ -59,7 +59,7 @@ impl UsageIdSync {
         let next = match (report, &self.node.config.boot_plan.cluster) {
             (Report::Ids(ids), _) => agreement::adopt(&own, ids),
             // Version 0.7.0 cannot adopt a salt, so a newcomer takes the salt that it derives.
-            (Report::Unsupported, Some(cluster)) if own.is_tentative => {
+            (Report::Unsupported, Some(cluster)) if own.is_tentative && has_metadata(peer) => {
                 let value = if peer.keys.is_empty() {
                     cluster.plaintext_salt()
                 } else {
@@ -100,8 +100,8 @@ impl Exchange for UsageIdSync {
         self.adopt(peer, &report);
         match report {
             Report::Ids(_) => Outcome::Done,
-            Report::Unsupported => Outcome::Unsupported,
-            Report::Failed => Outcome::Failed,
+            Report::Unsupported if has_metadata(peer) => Outcome::Unsupported,
+            Report::Unsupported | Report::Failed => Outcome::Failed,
         }
     }
 }
@@ -125,4 +125,9 @@ impl Report {
         }
         parse_envelope(&bytes).map_or(Report::Failed, Report::Ids)
     }
+}
+
+/// Whether the peer's version and keys are known.
+fn has_metadata(peer: &MemberView) -> bool {
+    !peer.version.is_empty()
 }

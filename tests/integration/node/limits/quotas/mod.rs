@@ -2,6 +2,7 @@
 
 mod charges;
 mod cluster;
+mod edits;
 mod headers;
 mod plans;
 mod restarts;
