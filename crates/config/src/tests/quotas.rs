@@ -174,3 +174,13 @@ fn ninth_limit_of_a_rule_is_rejected() {
     load_valid(&config(8));
     assert!(load_invalid(&config(9)).to_string().contains("keep at most 8"));
 }
+
+#[test]
+fn burst_that_a_bucket_cannot_hold_is_rejected() {
+    let config =
+        |keys: &str| http_rule(&format!("rate_limit: {{ limit: 1, window: 30d, {keys} }}"));
+    load_valid(&config("burst: 36"));
+    for keys in ["burst: 100", "overrides: { 192.0.2.1: { limit: 1, burst: 100 } }"] {
+        assert!(load_invalid(&config(keys)).to_string().contains("at most 36"), "{keys}");
+    }
+}

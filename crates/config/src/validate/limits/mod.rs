@@ -82,7 +82,7 @@ pub(super) fn request_limit(
             diagnostics,
         )
     });
-    Some(RequestLimitPlan {
+    let plan = RequestLimitPlan {
         name: context.name.to_string().into(),
         limit: plan,
         clients: ClientOptions {
@@ -102,7 +102,11 @@ pub(super) fn request_limit(
         plans: super::limits::plans::plans(limit, &context.field(key), diagnostics),
         advertise_quota: limit.headers,
         status: limit.status.unwrap_or(429),
-    })
+    };
+    let plans = plan.plans.iter().flat_map(|plans| &plans.quotas);
+    let quotas = plans.filter_map(|(_, quota)| Some(quota.as_ref()?.algorithm));
+    windows::check_bursts(quotas.chain([plan.limit.algorithm]), &context.field(key), diagnostics);
+    Some(plan)
 }
 
 /// Checks that the parts of a combined key are distinct, and known before authentication.

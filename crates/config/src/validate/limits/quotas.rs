@@ -10,7 +10,7 @@ use tidegate_proxy::plan::http_plan::{QuotaSettings, SharedLimit};
 
 use super::plans::override_syntax;
 use super::rates;
-use super::windows::{check_file, check_window};
+use super::windows::{check_bursts, check_file, check_window};
 use crate::error::{Problem, quote};
 use crate::file::{self, Items, LimitKey, RateLimit};
 use crate::referenced_files::overrides::{self, OverrideReader};
@@ -253,6 +253,8 @@ fn limit_overrides(
             Err(Problem { message, hint }) => diagnostics.error(&field, message, hint),
         }
     }
+    let quotas = inline.iter().filter_map(|entry| Some(entry.quota.as_ref()?.algorithm));
+    check_bursts(quotas, &format!("{field}.overrides"), diagnostics);
     let plan = OverridePlan { inline, file: None, from_file: Vec::new(), syntax };
     let Some(path) = &limit.overrides_file else { return Some(Arc::new(plan)) };
     let path = diagnostics.resolve_path(path);

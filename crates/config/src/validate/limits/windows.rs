@@ -1,8 +1,10 @@
-//! Rejects windows that look like calendar months but are not.
+//! Rejects periods that would not apply as written: months that do not follow the calendar, and
+//! buckets that take too long to refill.
 
 use std::time::Duration;
 
 use tidegate_limits::Algorithm;
+use tidegate_limits::limiter::meter::Meter;
 use tidegate_limits::request_limits::OverridePlan;
 
 use crate::file::{LimitKind, RateLimit, Scalar};
@@ -35,15 +37,37 @@ pub(super) fn check_window(
     diagnostics.unsafe_setting(&format!("{field}.window"), MESSAGE, hint);
 }
 
-/// Rejects the overrides file at `field` if it gives a key its own fixed window of `1month`.
+/// Rejects the overrides file at `field` if a key has too large a burst, or its own fixed window of
+/// `1month`.
 pub(super) fn check_file(plan: &OverridePlan, field: &str, diagnostics: &mut Diagnostics<'_>) {
-    let mut quotas = plan.from_file.iter().filter_map(|entry| entry.quota.as_ref());
-    let has_month = quotas.any(|quota| {
-        matches!(quota.algorithm, Algorithm::FixedWindow { window, .. } if window == AVERAGE_MONTH)
-    });
+    let mut quotas =
+        plan.from_file.iter().filter_map(|entry| Some(entry.quota.as_ref()?.algorithm));
+    check_bursts(quotas.clone(), field, diagnostics);
+    let has_month = quotas.any(
+        |quota| matches!(quota, Algorithm::FixedWindow { window, .. } if window == AVERAGE_MONTH),
+    );
     if has_month && plan.syntax.window != AVERAGE_MONTH {
         let hint =
             "write `window=calendar_month` in the file, or `window=30d` for a constant length";
         diagnostics.unsafe_setting(field, MESSAGE, hint);
+    }
+}
+
+/// Rejects the first of the `quotas` under `field` whose burst a bucket cannot hold.
+pub(super) fn check_bursts(
+    quotas: impl IntoIterator<Item = Algorithm>,
+    field: &str,
+    diagnostics: &mut Diagnostics<'_>,
+) {
+    for algorithm in quotas {
+        let Algorithm::TokenBucket(quota) = algorithm else { continue };
+        let max = Meter::new(algorithm, 0).burst().floor();
+        // Rounding can lower the capacity slightly.
+        if quota.burst > max * 1.001 + 1.0 {
+            let message =
+                format!("a burst of {} takes more than three years to refill", quota.burst);
+            let hint = format!("lower `burst` to at most {max}, or raise the rate");
+            return diagnostics.unsafe_setting(field, message, hint);
+        }
     }
 }
