@@ -14,6 +14,7 @@ use tidegate_base::common::whole_file::{self, Access};
 use tidegate_cluster::state::StateDir;
 use tidegate_config::Plan;
 use tidegate_config::state_dir::{self, StateDirFailure};
+use tidegate_limits::usage_ids::UsageIds;
 use tidegate_net::is_writable;
 use tokio::time::sleep;
 
@@ -96,11 +97,16 @@ pub fn essential_state(plan: &Plan) -> Option<&'static str> {
         Some("the stored API keys")
     } else if plan.rules.pools().any(|pool| pool.active_standby) {
         Some("the choice of the active backend")
-    } else if LimitSummary::new(&plan.rules, None).max_window_ms() >= MIN_SAVED_WINDOW_MS {
+    } else if has_long_quota(plan) {
         Some("the usage of a quota of an hour or more")
     } else {
         None
     }
+}
+
+fn has_long_quota(plan: &Plan) -> bool {
+    let limits = LimitSummary::new(&plan.rules, None, &UsageIds::default());
+    limits.max_window_ms() >= MIN_SAVED_WINDOW_MS
 }
 
 fn run_without(plan: &mut Plan, failure: StateDirFailure) -> Result<(), String> {

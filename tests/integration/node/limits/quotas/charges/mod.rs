@@ -220,7 +220,6 @@ async fn documented_budget_does_not_charge_for_reading_a_stored_response() {
     let secret = dir.path().join("secret");
     std::fs::write(&secret, "a".repeat(32)).unwrap();
     let config = example
-        .replace("./state", dir.path().join("state").to_str().unwrap())
         .replace("0.0.0.0:8080", &format!("{host}:8001"))
         .replace("10.0.1.1:8081", &backend.address.to_string())
         .replace("\"https://login.example.com/\"", &format!("a\n        secret_file: {secret:?}"));
