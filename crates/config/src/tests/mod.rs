@@ -369,6 +369,10 @@ fn connection_and_bandwidth_limits_default_to_node_scope() {
     let unnamed = "rules: [{ listen: \"10.0.0.1:80\", backends: [\"a:1\"], connection_limit: { total: 5, scope: cluster } }]\ncluster: {}";
     let errors = load_invalid(unnamed).to_string();
     assert!(errors.contains("the same `name:` on every node"), "{errors}");
+    let ban = "protocol: http, auto_ban: { status: 401, count: 5, window: 1m, duration: 1h }";
+    let errors =
+        load_invalid(&unnamed.replace("connection_limit: { total: 5, scope: cluster }", ban));
+    assert!(errors.to_string().contains("the same `name:`"), "{errors}");
     load_valid(&unnamed.replace("listen:", "name: '10.0.0.1:80', listen:"));
     load_valid(&format!("{unnamed}\nfloating_ips: [{{ address: 10.0.0.1 }}]"));
 }
