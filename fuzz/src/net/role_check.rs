@@ -36,5 +36,8 @@ fn run(kind: &CheckKind, mut bytes: &[u8]) {
         }
     };
     let has_passed = matches!(finding, Finding::Up(text) if !text.starts_with("requires TLS"));
-    assert_eq!(has_passed, matches!(dialogue.role_report(), Some(RoleReport::Serving(_))));
+    assert_eq!(
+        has_passed,
+        dialogue.role_report().is_some_and(|report| report != RoleReport::Stopped)
+    );
 }

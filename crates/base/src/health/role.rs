@@ -24,7 +24,7 @@ pub enum ServerRole {
     Synced,
     /// A writable Galera node that sends a state transfer, or catches up after one.
     Donor,
-    /// A Galera donor whose transfer method blocks its writes.
+    /// A Galera donor whose transfer or read lock blocks its writes.
     BlockedDonor,
     /// A read-only server.
     Replica,
@@ -39,6 +39,11 @@ pub enum ServerRole {
 pub enum RoleReport {
     /// The server works, and has this role.
     Serving(ServerRole),
+    /// A writable Galera donor with unfinished work. It is blocked if it does not commit.
+    BusyDonor {
+        /// The number of the server's latest transaction.
+        last_committed: u64,
+    },
     /// The database is stopped, or is not a working member of its cluster.
     Stopped,
 }
@@ -57,6 +62,11 @@ impl ServerRole {
     /// Whether the database's own consensus has made this server the primary.
     pub fn holds_lock(self) -> bool {
         self == ServerRole::LockHolder
+    }
+
+    /// Whether the server stops accepting writes when it loses contact with most of its cluster.
+    pub fn fences_itself(self) -> bool {
+        self.holds_lock() || self.is_galera_writer()
     }
 
     /// Whether the server is the last choice as a new writer. A donor that accepts writes has the

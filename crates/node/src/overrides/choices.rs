@@ -10,6 +10,7 @@ use tidegate_cluster::overrides::{OverrideStore, Overrides};
 use tidegate_proxy::Snapshot;
 use tidegate_proxy::upstream::{Pool, PoolPlan};
 
+use super::writer_marks;
 use crate::change::pool_map::{PlanChange, PoolMap};
 
 type ChoicesByPool = HashMap<RuleName, Choice>;
@@ -104,6 +105,7 @@ impl PoolChoices {
         if !choices.is_empty() {
             let running = pool_names(snapshot);
             choices.retain(|name, _| !running.contains(name));
+            writer_marks::remove_used(&mut choices, snapshot);
         }
         choices
     }

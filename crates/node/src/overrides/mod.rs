@@ -12,6 +12,7 @@ pub(crate) mod pools;
 pub(crate) mod resolved_names;
 pub(crate) mod split_overrides;
 pub(crate) mod updates;
+pub(crate) mod writer_marks;
 
 /// The log target of overrides, which operators may use in `log.level`.
 const LOG_TARGET: &str = "tidegate::node::acts";

@@ -26,6 +26,8 @@ pub const DEFAULT_CONNECT_ATTEMPTS: u32 = 3;
 /// The default [`PoolPlan::switch_timeout`]. Without a limit, a stream could write to the former
 /// active backend forever.
 pub const DEFAULT_SWITCH_TIMEOUT: Duration = Duration::from_secs(30);
+/// The port on which a backend is assumed to be MySQL, which blocks hosts that abandon handshakes.
+pub const MYSQL_PORT: u16 = 3306;
 /// The default [`PoolPlan::denied_name_expiry`], which is HAProxy's default for `hold nx`.
 const DENIED_NAME_EXPIRY: Duration = Duration::from_secs(30);
 /// The default [`PoolPlan::container_expiry`]. It allows for one failed lookup and its retry.
@@ -66,7 +68,7 @@ pub struct PoolPlan {
     pub check_request: Option<Arc<CheckRequest>>,
     /// The role that backends must report to `check`. With a role, an HTTP check queries Patroni.
     pub role: Option<Role>,
-    /// A second writable server outside Galera is reported as a problem.
+    /// A second writable server outside Galera is reported as a problem, and is no successor.
     pub expects_one_primary: bool,
     /// The password of a MySQL check, which the stable `CheckKind` cannot hold.
     pub mysql_password: Option<Password>,

@@ -25,16 +25,21 @@ use crate::support::backend::Backend;
 pub(super) struct Server {
     backend: Backend,
     is_healthy: Arc<AtomicBool>,
+    /// The server does not respond, like one on the other side of a partition.
+    is_silent: Arc<AtomicBool>,
 }
 
 impl Server {
     pub(super) async fn start() -> Server {
         let is_healthy = Arc::new(AtomicBool::new(true));
-        let flag = Arc::clone(&is_healthy);
+        let is_silent = Arc::new(AtomicBool::new(false));
+        let flags = [&is_healthy, &is_silent].map(Arc::clone);
         let backend = Backend::start(move |mut stream| {
-            let is_healthy = flag.load(Relaxed);
+            let [is_healthy, is_silent] = flags.each_ref().map(|flag| flag.load(Relaxed));
             async move {
-                if is_healthy {
+                if is_silent {
+                    let _ = stream.read_to_end(&mut Vec::new()).await;
+                } else if is_healthy {
                     let greeting = format!("ok{:05}", stream.local_addr().unwrap().port());
                     let _ = stream.write_all(greeting.as_bytes()).await;
                     let _ = stream.read_to_end(&mut Vec::new()).await;
@@ -42,7 +47,7 @@ impl Server {
             }
         })
         .await;
-        Server { backend, is_healthy }
+        Server { backend, is_healthy, is_silent }
     }
 
     pub(super) fn address(&self) -> String {
@@ -144,6 +149,24 @@ async fn three_nodes_switch_together_and_the_last_one_needs_a_drain() {
         .unwrap();
     expect_resets(clients).await;
     connect_all(&nodes, &first).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "waits for the detection of failed nodes"]
+async fn last_of_three_nodes_stops_using_the_active_backend_without_a_standby() {
+    let (active, standby) = (Server::start().await, Server::start().await);
+    let dir = tempfile::tempdir().unwrap();
+    let mut nodes =
+        TestNode::start_group(3, dir.path(), |host| rule("db", host, &[&active, &standby])).await;
+    connect_all(&nodes, &active).await;
+    nodes.truncate(1);
+    let clients = connect_all(&nodes, &active).await;
+    standby.is_silent.store(true, Relaxed);
+    wait_until("the node is not ready", || async {
+        status(&nodes[0]).await.not_ready.concat().contains("tidegate forget")
+    })
+    .await;
+    expect_resets(clients).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -12,18 +12,18 @@ use crate::node::world::{EchoClient, TestNode, unique_host, wait_until};
 use crate::support::backend::Backend;
 
 const REDIS: &str = "type: redis";
-const MYSQL: &str = "type: mysql, user: check";
+pub(super) const MYSQL: &str = "type: mysql, user: check";
 const MYSQL_FULL: &[u8] = b"\x03\0\0\0\xff\x10\x04";
 
 /// Sends all replies of a health check as soon as it connects. Echoes a client's `ping` instead.
-struct Database {
-    backend: Backend,
+pub(super) struct Database {
+    pub(super) backend: Backend,
     replies: Arc<Mutex<Vec<u8>>>,
 }
 
 impl Database {
     /// A MySQL server speaks first, so only a Redis server can tell clients from checks.
-    async fn start(check: &'static str, replies: Vec<u8>) -> Database {
+    pub(super) async fn start(check: &'static str, replies: Vec<u8>) -> Database {
         let replies = Arc::new(Mutex::new(replies));
         let current = Arc::clone(&replies);
         let backend = Backend::start(move |mut stream| {
@@ -45,7 +45,7 @@ impl Database {
     }
 
     /// Changes the replies, and waits until the last check of each node mentions `description`.
-    async fn report(&self, replies: Vec<u8>, nodes: &[TestNode], description: &str) {
+    pub(super) async fn report(&self, replies: Vec<u8>, nodes: &[TestNode], description: &str) {
         *self.replies.lock() = replies;
         self.wait_for_result(nodes, description).await;
     }
@@ -65,12 +65,12 @@ impl Database {
     }
 
     /// Waits for more checks than a failover needs, so that a test can assert that none happened.
-    async fn wait_for_more_checks(&self, nodes: &[TestNode]) {
+    pub(super) async fn wait_for_more_checks(&self, nodes: &[TestNode]) {
         let expected = self.backend.connections() + 15 * nodes.len();
         wait_until("more checks have run", async || self.backend.connections() >= expected).await;
     }
 
-    async fn is_active(&self, nodes: &[TestNode]) -> bool {
+    pub(super) async fn is_active(&self, nodes: &[TestNode]) -> bool {
         for node in nodes {
             let active = status(node).await.active_backends;
             if !active.into_values().eq([self.backend.address.to_string()]) {
@@ -80,7 +80,7 @@ impl Database {
         true
     }
 
-    async fn wait_until_active(&self, nodes: &[TestNode]) {
+    pub(super) async fn wait_until_active(&self, nodes: &[TestNode]) {
         wait_until("the server is active", async || self.is_active(nodes).await).await;
     }
 }
@@ -94,16 +94,20 @@ fn redis_with_replica() -> Vec<u8> {
 }
 
 /// The greeting, the replies to the login and to `DO 1`, and the rows of both role queries.
-fn mysql(galera_row: &str, variables_row: &str) -> Vec<u8> {
+pub(super) fn mysql(galera_row: &str, variables_row: &str) -> Vec<u8> {
     let mut payloads: Vec<&[u8]> = vec![b"\x0a8.4.0\0", b"\0", b"\0"];
     for row in [galera_row, variables_row] {
         payloads.extend([&b"\x01"[..], b"\xfe", row.as_bytes(), b"\xfe"]);
     }
     payloads.retain(|payload| !payload.is_empty());
+    packets(&payloads)
+}
+
+fn packets(payloads: &[&[u8]]) -> Vec<u8> {
     payloads.iter().flat_map(|body| [&[body.len() as u8, 0, 0, 0], *body].concat()).collect()
 }
 
-fn rule(host: std::net::Ipv4Addr, check: &str, servers: [&Database; 2]) -> String {
+pub(super) fn rule(host: std::net::Ipv4Addr, check: &str, servers: [&Database; 2]) -> String {
     let backends = servers.map(|server| server.backend.address.to_string());
     format!(
         "rules:\n  - {{ name: db, listen: '{host}:8001', backends: {backends:?}, \
@@ -112,7 +116,7 @@ fn rule(host: std::net::Ipv4Addr, check: &str, servers: [&Database; 2]) -> Strin
 }
 
 /// Starts `size` nodes and two servers, and waits until the first server is active.
-async fn start(
+pub(super) async fn start(
     size: usize,
     check: &'static str,
     [first, second]: [Vec<u8>; 2],
@@ -126,7 +130,7 @@ async fn start(
     (nodes, first, second, dir)
 }
 
-async fn status(node: &TestNode) -> Status {
+pub(super) async fn status(node: &TestNode) -> Status {
     node.get_json("/api/v1/status").await
 }
 
@@ -196,6 +200,17 @@ async fn three_nodes_leave_a_galera_donor_that_blocks_writes() {
     donor.report(synced(), &nodes, "synced").await;
     donor.wait_for_more_checks(&nodes).await;
     assert!(other.is_active(&nodes).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "waits until a lock has lasted 5 s"]
+async fn busy_galera_donor_yields_if_it_does_not_commit() {
+    let synced = || mysql("\x01a\x014", "\x010");
+    let mut locked = mysql("\x01a\x012", "\x010\x010\x0bmariabackup");
+    locked.extend(packets(&[b"\x02", b"\xfe", b"\x0fThreads_running\x012", b"\xfe"]));
+    let (nodes, donor, other, _dir) = start(3, MYSQL, [synced(), synced()]).await;
+    donor.report(locked, &nodes, "does not commit").await;
+    other.wait_until_active(&nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

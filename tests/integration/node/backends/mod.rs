@@ -12,4 +12,5 @@ mod pool_settings;
 mod same_host;
 mod unix_sockets;
 mod upstreams;
+mod writer_marks;
 mod zones;

@@ -5,9 +5,11 @@
 //! [`Choice`], and the greatest choice wins everywhere.
 
 mod decision;
+mod fence;
 mod identity;
 #[cfg(test)]
 mod identity_tests;
+mod marks;
 mod name;
 mod succession;
 #[cfg(test)]
@@ -15,7 +17,9 @@ mod tests;
 mod view;
 
 pub use decision::{Decision, Electorate};
+pub use fence::{Fence, Reach};
 pub use identity::decide;
+pub use marks::{MarkChange, WriterMark, WriterMarks};
 pub use name::{BackendName, NameId};
 pub use succession::{RoleHistory, Server, Succession};
 pub use view::{Candidate, Choice, Claim, Observation, PoolView};

@@ -11,6 +11,7 @@
 
 use std::time::{Duration, Instant};
 
+use super::marks::WritableHistory;
 use super::view::{Claim, Observation};
 use crate::health::role::{Role, ServerRole};
 
@@ -28,7 +29,7 @@ pub struct RoleHistory {
     was_promoted: bool,
     /// The last report was that of a replica, and the server has not restarted since.
     is_replica: bool,
-    promoted_at: Option<Instant>,
+    pub(super) promoted_at: Option<Instant>,
     /// The start of the last check that returned a role.
     reported_at: Option<Instant>,
     /// The end of the last check without a result.
@@ -38,6 +39,9 @@ pub struct RoleHistory {
     is_galera_writer: bool,
     /// The start of the first and the end of the last of the current run of timeouts.
     timeouts: Option<(Instant, Instant)>,
+    /// The latest transaction of a donor that had unfinished work at its last check.
+    busy_at_commit: Option<u64>,
+    pub(super) writable: WritableHistory,
 }
 
 /// A database server as one node knows it.
@@ -71,11 +75,33 @@ impl RoleHistory {
         self.is_replica = is_replica;
         self.is_galera_writer = role.is_galera_writer();
         self.reported_at = Some(started_at);
+        self.busy_at_commit = None;
+        self.writable.record_role(role, started_at, now);
         if role == ServerRole::BlockedDonor {
             self.blocked_since.get_or_insert(started_at);
         } else {
             self.blocked_since = None;
         }
+    }
+
+    /// Records a donor with unfinished work, and returns its role. The donor is blocked if it has
+    /// committed nothing since the previous such check.
+    pub fn record_busy_donor(
+        &mut self,
+        last_committed: u64,
+        started_at: Instant,
+        now: Instant,
+    ) -> ServerRole {
+        let is_blocked = self.busy_at_commit == Some(last_committed);
+        let role = if is_blocked { ServerRole::BlockedDonor } else { ServerRole::Donor };
+        self.record_role(role, started_at, now);
+        self.busy_at_commit = Some(last_committed);
+        role
+    }
+
+    /// Records a failed check of any kind. `is_down` is the verdict after that check.
+    pub fn record_failure(&mut self, is_down: bool) {
+        self.writable.record_failure(is_down);
     }
 
     /// Records a check without a result, such as "Too many connections".
@@ -97,11 +123,13 @@ impl RoleHistory {
     /// its `read_only` setting, so that is not a promotion.
     pub fn record_refusal(&mut self) {
         self.is_replica = false;
+        self.writable.record_failure(true);
     }
 
     /// Records that the server is the pool's writer, which uses up its promotion.
     pub fn record_active(&mut self) {
         (self.was_replica, self.promoted_at) = (false, None);
+        self.writable.record_active();
     }
 
     /// A frozen node blocks the commits of all nodes until Galera evicts it, which takes 5 s by
@@ -187,7 +215,8 @@ mod tests {
 
     /// The role and history after one check per second. Each character is a result: `p`rimary,
     /// primary with `R`eplicas, `r`eplica, `s`ynced, `d`onor, `b`locked donor, `f`ull, or down (`x`).
-    /// `A` is a primary with replicas that is active at the time.
+    /// `A` is a primary with replicas that is active at the time. A digit is the latest transaction
+    /// of a busy donor.
     fn replay(results: &str, start: Instant) -> (Option<ServerRole>, RoleHistory) {
         let (mut role, mut history) = (None, RoleHistory::default());
         for (second, code) in (0..).zip(results.chars()) {
@@ -200,6 +229,10 @@ mod tests {
                 'x' => {
                     history.record_refusal();
                     role = None;
+                    continue;
+                }
+                '0'..='9' => {
+                    role = Some(history.record_busy_donor(code.into(), now, now));
                     continue;
                 }
                 'p' => ServerRole::Primary,
@@ -254,6 +287,9 @@ mod tests {
             ("long transfer", "sbbbbbb s", 1),
             ("two brief transfers", "bbbbsbbbb s", 0),
             ("method that does not block", "sdddddddd s", 0),
+            ("busy donor that commits", "s112233445566 s", 0),
+            ("donor that is idle between its statements", "s1111d1111d1111 s", 0),
+            ("busy donor that does not commit", "s1111111 s", 1),
             ("donor that has filled up", "sbfffff s", 1),
             ("successor that is blocked too", "sbbbbbb b", 0),
             ("synced node before another donor", "sbbbbbb d s", 2),

@@ -72,15 +72,7 @@ async fn catch_up(service: &Arc<ActiveBackends>) {
     let queries = service.connected_peers().into_iter().map(|peer| Arc::clone(service).query(peer));
     let _ = timeout(STARTUP_TIMEOUT, join_all(queries)).await;
     let now = time::now();
-    for report in service.reports.lock().current(now) {
-        for (pool, view) in &report.views {
-            if let Some(choice) = view.choice {
-                // If the store is full, the first round reports that.
-                let _ = service.deps.overrides.issue_choice(now, &pool.as_str().into(), choice);
-            }
-        }
-    }
-    service.apply_choices();
+    service.adopt_choices(now, &service.reports.lock().current(now));
 }
 
 /// Runs until the node is dropped, and sleeps while no pool uses `active_standby`.

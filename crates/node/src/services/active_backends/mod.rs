@@ -5,7 +5,7 @@
 //! peers' reports ─┘
 //! ```
 //!
-//! A node queries its peers only while it is impaired or one of its pools is unsettled. The gossiped
+//! A node queries its peers only while it is impaired or fenced, or one of its pools is unsettled. The gossiped
 //! health votes would not suffice, because they contain neither the roles nor the choice that they
 //! refer to.
 

@@ -1,10 +1,11 @@
 //! Finds the pools with several writable MySQL servers. A failover would send writes to a server
 //! whose changes are not replicated.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::time::{Duration, Instant};
 
 use tidegate_base::health::ServerRole;
+use tidegate_base::health::active::{Observation, PoolView, WriterMarks};
 use tidegate_proxy::Snapshot;
 use tidegate_proxy::upstream::{BackendState, BackendStatus};
 
@@ -29,6 +30,34 @@ pub(super) fn find(snapshot: &Snapshot, now: Instant) -> Vec<(String, Instant)> 
         }
     }
     conditions
+}
+
+/// Describes each pool that has lost its writer, and does not use another writable server.
+pub(super) fn blocked_failovers(
+    snapshot: &Snapshot,
+    views: &BTreeMap<String, PoolView>,
+    marks: &WriterMarks,
+) -> Vec<String> {
+    let mut descriptions = Vec::new();
+    for pool in active_standby_pools(snapshot) {
+        let name = &pool.plan().rule;
+        if let Some(address) = pool.excluded_successors(marks).first()
+            && views.get(&*name.0).is_some_and(has_lost_writer)
+        {
+            descriptions.push(format!(
+                "in {name}, {address} was writable beside the active backend, so it may lack data; \
+                 to use it anyway, set its `read_only` for a few seconds, or `tidegate drain` the \
+                 active backend"
+            ));
+        }
+    }
+    descriptions
+}
+
+fn has_lost_writer(view: &PoolView) -> bool {
+    let active = view.active().and_then(|id| view.candidate(id));
+    active
+        .is_none_or(|active| matches!(active.observation, Observation::Down | Observation::Demoted))
 }
 
 /// The addresses of the writable servers outside Galera that could become active.

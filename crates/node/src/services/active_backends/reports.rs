@@ -67,7 +67,7 @@ impl PeerReports {
         now: Instant,
         members: &[NodeName],
         views: &BTreeMap<String, PoolView>,
-        is_impaired: bool,
+        needs_reports: bool,
     ) -> Vec<NodeName> {
         self.peers.retain(|name, _| members.contains(name));
         if self.views != *views {
@@ -77,9 +77,9 @@ impl PeerReports {
             self.peers.values_mut().for_each(|peer| peer.next_query = None);
         }
         let mut due = Vec::new();
-        // An impaired node needs the reports to find a peer that can replace it.
-        let seeks_replacement = is_impaired && !views.is_empty();
-        let delay = if seeks_replacement || !views.values().all(PoolView::is_settled) {
+        // An impaired node looks for a peer that can replace it, and a fenced node for newer choices.
+        let is_urgent = needs_reports && !views.is_empty();
+        let delay = if is_urgent || !views.values().all(PoolView::is_settled) {
             Duration::ZERO
         } else if views.values().any(PoolView::differs_from_choice) {
             ADDRESS_QUERY_DELAY

@@ -6,12 +6,13 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::{NodeName, time};
-use tidegate_base::health::active::{Decision, Electorate, PoolView, decide};
+use tidegate_base::health::active::{Decision, Electorate, PoolView, Reach, WriterMarks, decide};
 use tidegate_proxy::Snapshot;
 
 use super::reports::Report;
-use super::{ActiveBackends, store};
+use super::{ActiveBackends, multiple_primaries, store};
 use crate::overrides::choices::active_standby_pools;
+use crate::overrides::writer_marks;
 use crate::peers::peer_calls::{PeerQuery, parse_envelope};
 
 /// A failover is reported as blocked after this time, which covers one failed query.
@@ -29,7 +30,7 @@ impl ActiveBackends {
         }
         let readiness = &self.deps.readiness;
         Ok(Report {
-            views: views(&snapshot),
+            views: views(&snapshot, &writer_marks::load(&self.deps.overrides, &snapshot)),
             served: served_pools(&snapshot),
             is_ready: readiness.check_ready().is_ok() && !readiness.is_impaired(),
         })
@@ -38,15 +39,27 @@ impl ActiveBackends {
     /// Runs a round, and returns whether the node has any `active_standby` pool.
     pub(super) fn run_round(self: &Arc<Self>) -> bool {
         let (now, snapshot) = (time::now(), self.deps.node.config.snapshot());
-        let (views, members) = (views(&snapshot), self.connected_peers());
+        writer_marks::update(&self.deps.overrides, &snapshot, now);
+        let marks = writer_marks::load(&self.deps.overrides, &snapshot);
+        let (views, members) = (views(&snapshot, &marks), self.connected_peers());
+        let is_fenced = active_standby_pools(&snapshot).any(|pool| pool.is_fenced());
+        let needs_reports = is_fenced || self.deps.readiness.is_impaired();
         let mut reports = self.reports.lock();
-        for peer in reports.start_queries(now, &members, &views, self.deps.readiness.is_impaired())
-        {
+        for peer in reports.start_queries(now, &members, &views, needs_reports) {
             tokio::spawn(Arc::clone(self).query(peer));
         }
         if reports.finish_waiting(now) {
             let reports = reports.current(now);
-            self.move_choices(now, &views, &reports, members.len() + 1);
+            let connected = members.len() + 1;
+            let mut blocked = self.move_choices(now, &views, &reports, connected);
+            blocked.extend(multiple_primaries::blocked_failovers(&snapshot, &views, &marks));
+            let due_at = now + BLOCKED_AFTER;
+            self.blocked.lock().update(blocked.into_iter().map(|text| (text, due_at)).collect());
+            if is_fenced && !reports.is_empty() {
+                // The majority may have chosen another backend in the meantime.
+                self.adopt_choices(now, &reports);
+            }
+            self.update_fences(now, &snapshot, reports.len() + 1, connected);
             self.update_readiness(now, &snapshot, &reports);
         }
         store::save_changes(&self.file);
@@ -70,18 +83,48 @@ impl ActiveBackends {
         self.deps.pool_overrides.choice_inputs_changed.notify_one();
     }
 
-    pub(super) fn apply_choices(&self) {
+    /// Makes the pools follow the newest of the stored choices and those in the `reports`.
+    pub(super) fn adopt_choices(&self, now: Instant, reports: &[&Report]) {
+        for (pool, view) in reports.iter().flat_map(|report| &report.views) {
+            if let Some(choice) = view.choice {
+                // If the store is full, the next decision reports that.
+                let _ = self.deps.overrides.issue_choice(now, &pool.as_str().into(), choice);
+            }
+        }
+        self.apply_choices();
+    }
+
+    fn apply_choices(&self) {
         let config = &self.deps.node.config;
         self.deps.pool_overrides.sync_pool_overrides(&config.plan(), &config.snapshot());
     }
 
+    fn update_fences(
+        &self,
+        now: Instant,
+        snapshot: &Snapshot,
+        responding: usize,
+        connected: usize,
+    ) {
+        // Counting the voters is costly, and matters only to a node that misses its standbys.
+        let mut pools =
+            active_standby_pools(snapshot).filter(|pool| pool.may_need_fence()).peekable();
+        if pools.peek().is_none() {
+            return;
+        }
+        let voters = self.deps.attendance.voter_count().max(connected);
+        let reach = Reach { electorate: Electorate { voters, connected }, responding };
+        pools.for_each(|pool| pool.update_fence(reach, now));
+    }
+
+    /// Returns a description of each failover that is blocked.
     fn move_choices(
         &self,
         now: Instant,
         views: &BTreeMap<String, PoolView>,
         reports: &[&Report],
         connected: usize,
-    ) {
+    ) -> Vec<String> {
         let (mut blocked, mut has_issued) = (Vec::new(), false);
         for (pool, local) in views {
             if local.is_settled() && !local.differs_from_choice() {
@@ -109,12 +152,12 @@ impl ActiveBackends {
                     }
                 }
             };
-            blocked.push((format!("in {pool}, {obstacle}"), now + BLOCKED_AFTER));
+            blocked.push(format!("in {pool}, {obstacle}"));
         }
-        self.blocked.lock().update(blocked);
         if has_issued {
             self.apply_choices();
         }
+        blocked
     }
 
     /// Records whether a peer can replace this node. If so, the node becomes unready while it cannot
@@ -128,7 +171,14 @@ impl ActiveBackends {
         let mut cut_off = Vec::new();
         for pool in active_standby_pools(snapshot).filter(|pool| !pool.has_available_backend()) {
             let (name, check) = (pool.plan().rule.to_string(), &pool.plan().check);
-            if reports.iter().any(|report| report.can_take_over(&name, &served)) {
+            if pool.is_fenced() && !pool.plan().is_mirror {
+                let reason = format!(
+                    "reaches neither half of the nodes nor a standby of {name}, so its active \
+                     backend may have been replaced; if the other nodes are gone for good, run \
+                     `tidegate forget` for them"
+                );
+                cut_off.push((reason, now));
+            } else if reports.iter().any(|report| report.can_take_over(&name, &served)) {
                 // If the backend itself has failed, the peers notice that within one more check.
                 let due_at = now + check.interval + check.timeout + YIELD_MARGIN;
                 let reason = format!("cannot reach the active backend of {name}, but a peer can");
@@ -150,9 +200,9 @@ impl ActiveBackends {
     }
 }
 
-fn views(snapshot: &Snapshot) -> BTreeMap<String, PoolView> {
+fn views(snapshot: &Snapshot, marks: &WriterMarks) -> BTreeMap<String, PoolView> {
     active_standby_pools(snapshot)
-        .map(|pool| (pool.plan().rule.to_string(), pool.active_view()))
+        .map(|pool| (pool.plan().rule.to_string(), pool.marked_view(marks)))
         .collect()
 }
 

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use tidegate_base::common::BackendSocket;
 use tidegate_base::health::failover::{CheckResponse, CheckScope};
-use tidegate_base::health::{CombinedVerdict, RoleReport};
+use tidegate_base::health::{CombinedVerdict, RoleReport, ServerRole};
 use tidegate_net::tls::Originator;
 
 use super::PoolInner;
@@ -61,9 +61,20 @@ impl CheckedPool for PoolInner {
         let started_at = now.checked_sub(elapsed).unwrap_or(now);
         let is_stated = matches!(outcome, CheckOutcome::Stated(..));
         let is_reachable = is_reachable(entry, &outcome);
+        let has_contact =
+            !matches!(outcome, CheckOutcome::Unreachable(_) | CheckOutcome::TimedOut(_));
         let (response, message) = match outcome {
             CheckOutcome::Stated(RoleReport::Serving(role), message) => {
                 entry.health.role_history.record_role(role, started_at, now);
+                self.record_role(entry, role, &message, now);
+                (CheckResponse::Positive, message)
+            }
+            CheckOutcome::Stated(RoleReport::BusyDonor { last_committed }, mut message) => {
+                let history = &mut entry.health.role_history;
+                let role = history.record_busy_donor(last_committed, started_at, now);
+                if role == ServerRole::BlockedDonor {
+                    message.push_str(" that does not commit");
+                }
                 self.record_role(entry, role, &message, now);
                 (CheckResponse::Positive, message)
             }
@@ -76,7 +87,7 @@ impl CheckedPool for PoolInner {
             }
             CheckOutcome::Healthy(message) => (CheckResponse::Positive, message),
             CheckOutcome::Unhealthy(message) => (CheckResponse::Negative, message),
-            CheckOutcome::Refused(message) => {
+            CheckOutcome::Refused(message) | CheckOutcome::Unreachable(message) => {
                 entry.health.role_history.record_refusal();
                 (CheckResponse::Refused, message)
             }
@@ -101,7 +112,7 @@ impl CheckedPool for PoolInner {
             _ => now,
         };
         entry.health.latest_check =
-            Some(LatestCheck { started_at, has_passed: healthy, unchanged_since });
+            Some(LatestCheck { started_at, has_passed: healthy, has_contact, unchanged_since });
         entry.health.has_reset_sessions &= !healthy;
         // Checks keep the downtime current while a backend has no traffic.
         let counters = Arc::clone(&entry.backend.counters);
@@ -134,6 +145,9 @@ impl CheckedPool for PoolInner {
         entry.health.was_healthy = None;
         entry.health.last_check = message;
         let verdict = entry.health.tracker.combined();
+        if !healthy {
+            entry.health.role_history.record_failure(verdict == CombinedVerdict::Bad);
+        }
         let has_new_role = entry.health.role != previous_role;
         if healthy {
             counters.has_failed.store(false, Ordering::Relaxed);
@@ -211,7 +225,9 @@ fn is_reachable(entry: &BackendEntry, outcome: &CheckOutcome) -> Option<bool> {
         // The database is back. Later reports from another port must not hide refused connections.
         CheckOutcome::Stated(..) if entry.health.role.is_none() => Some(true),
         _ if entry.check_scope == CheckScope::OtherPort => None,
-        CheckOutcome::Refused(_) | CheckOutcome::TimedOut(_) => Some(false),
+        CheckOutcome::Refused(_) | CheckOutcome::Unreachable(_) | CheckOutcome::TimedOut(_) => {
+            Some(false)
+        }
         CheckOutcome::Stated(..) | CheckOutcome::Healthy(_) | CheckOutcome::Unhealthy(_) => {
             Some(true)
         }

@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use tidegate_base::common::events::EventKind;
 use tidegate_base::common::{BackendSocket, time};
-use tidegate_base::health::active::{Choice, PoolView};
+use tidegate_base::health::active::{Choice, Fence, PoolView};
 
+use crate::upstream::backend::BackendCounters;
 use crate::upstream::inner::PoolInner;
 use crate::upstream::pool::Pool;
-use crate::upstream::state::{ActiveBackend, PoolState};
+use crate::upstream::state::{ActiveBackend, ChoiceEffect, PoolState};
 
 const LOG_TARGET: &str = "tidegate::upstream::active";
 
@@ -39,36 +40,57 @@ impl PoolInner {
             return;
         }
         let id = state.local_id(choice, &self.plan);
-        let chosen = state.backends().find(|entry| entry.backend.id == id);
-        let counters = chosen.map(|entry| Arc::clone(&entry.backend.counters));
+        let counters = state.by_id(id).map(|entry| Arc::clone(&entry.backend.counters));
+        let Some(active) = &state.active else { return self.activate(state, choice, id, counters) };
         // Other nodes have stored an address that this node lacks, so its DNS result may be outdated.
         if let Some(counters) = &counters
-            && id != choice.backend
-            && state.active.as_ref().is_some_and(|active| active.choice.backend != choice.backend)
+            && ![id, active.choice.backend].contains(&choice.backend)
         {
             state.refresh_name_of(&counters.address);
         }
-        if let Some(active) = &mut state.active
-            && active.continues_with(choice, counters.as_deref())
-        {
-            let has_changed = (active.choice, active.id) != (choice, id);
-            (active.choice, active.id) = (choice, id);
-            active.counters = counters.or(active.counters.take());
-            if has_changed {
-                self.publish_if_changed(state, time::now(), false);
+        match active.effect_of(choice, counters.as_deref()) {
+            ChoiceEffect::Keep => self.keep_active(state, choice, id, counters),
+            ChoiceEffect::Move => {
+                // A server often listens only shortly after it has got a new address, so `fall` applies.
+                if let Some(entry) = counters.as_ref().and_then(|new| state.find(&new.address))
+                    && entry.health.latest_check.is_none()
+                {
+                    entry.health.was_healthy = Some(true);
+                }
+                self.activate(state, choice, id, counters);
             }
-            return;
+            ChoiceEffect::Replace => self.activate(state, choice, id, counters),
         }
-        // A server often listens only shortly after it has got a new address, so `fall` applies.
-        if let Some(counters) = &counters
-            && state.active.as_ref().is_some_and(|active| active.choice.has_same_backend(choice))
-            && let Some(entry) = state.find(&counters.address)
-            && entry.health.latest_check.is_none()
-        {
-            entry.health.was_healthy = Some(true);
+    }
+
+    /// Records a new `choice` or `id` of the backend that is already active.
+    fn keep_active(
+        &self,
+        state: &mut PoolState,
+        choice: Choice,
+        id: u64,
+        counters: Option<Arc<BackendCounters>>,
+    ) {
+        let Some(active) = &mut state.active else { return };
+        let has_changed = (active.choice, active.id) != (choice, id);
+        (active.choice, active.id) = (choice, id);
+        active.counters = counters.or(active.counters.take());
+        if has_changed {
+            self.publish_if_changed(state, time::now(), false);
         }
+    }
+
+    /// Sends new connections to the backend `id`, and resets the connections to all others.
+    fn activate(
+        &self,
+        state: &mut PoolState,
+        choice: Choice,
+        id: u64,
+        counters: Option<Arc<BackendCounters>>,
+    ) {
         let since = time::now();
-        let former = state.active.replace(ActiveBackend { choice, id, since, counters });
+        let fence = Fence::default();
+        let former = state.active.replace(ActiveBackend { choice, id, since, counters, fence });
         self.publish_if_changed(state, since, false);
 
         // This time follows the publication, so it covers every dial that used the previous set.

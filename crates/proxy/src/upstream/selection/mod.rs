@@ -29,6 +29,7 @@ mod active;
 mod costly_moves;
 pub(super) mod drain_timeout;
 mod failures;
+mod fence;
 mod flows;
 pub(super) mod order;
 mod permits;
@@ -38,6 +39,7 @@ mod sticky;
 pub(super) mod sticky_backend;
 pub(super) mod subset;
 mod waiting;
+mod writer_marks;
 pub(super) mod zone_demand;
 
 pub(crate) use flows::{FlowBackend, FlowBackends};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use tidegate_base::health::active::{Candidate, Choice, Claim, Observation, PoolView};
+use tidegate_base::health::active::{Candidate, Choice, Claim, Fence, Observation, PoolView};
 use tidegate_base::health::{CombinedVerdict, Role, ServerRole, Verdict};
 
 use super::{BackendEntry, PoolState};
@@ -21,6 +21,18 @@ pub(in crate::upstream) struct ActiveBackend {
     /// Set once the pool has listed the backend. It allows a reset of the connections even after
     /// the backend is removed.
     pub(in crate::upstream) counters: Option<Arc<BackendCounters>>,
+    pub(in crate::upstream) fence: Fence,
+}
+
+/// How a choice relates to the backend that the pool uses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::upstream) enum ChoiceEffect {
+    /// It leads to the same address, so the connections stay.
+    Keep,
+    /// The same backend has a new address.
+    Move,
+    /// It refers to another backend, or is the pool's first choice.
+    Replace,
 }
 
 /// The latest conclusive health check of a backend.
@@ -28,20 +40,26 @@ pub(in crate::upstream) struct ActiveBackend {
 pub(in crate::upstream) struct LatestCheck {
     pub(in crate::upstream) started_at: Instant,
     pub(in crate::upstream) has_passed: bool,
+    /// The backend's host responded, if only with a refusal.
+    pub(in crate::upstream) has_contact: bool,
     /// The end of the first of the consecutive checks with this result.
     pub(in crate::upstream) unchanged_since: Instant,
 }
 
 impl ActiveBackend {
-    /// Whether `choice` leads to the same server. `listed` is its address, if the pool has one.
-    pub(in crate::upstream) fn continues_with(
+    /// `listed` is the address of `choice`, if the pool has one. Without two addresses to compare,
+    /// the choices decide.
+    pub(in crate::upstream) fn effect_of(
         &self,
         choice: Choice,
         listed: Option<&BackendCounters>,
-    ) -> bool {
-        match (&self.counters, listed) {
-            (Some(current), Some(listed)) => current.address == listed.address,
-            _ => self.choice.has_same_backend(choice),
+    ) -> ChoiceEffect {
+        let addresses = self.counters.as_deref().zip(listed);
+        let is_same_address = addresses.map(|(current, listed)| current.address == listed.address);
+        match (is_same_address, self.choice.has_same_backend(choice)) {
+            (Some(true), _) | (None, true) => ChoiceEffect::Keep,
+            (Some(false), true) => ChoiceEffect::Move,
+            (_, false) => ChoiceEffect::Replace,
         }
     }
 }
@@ -50,6 +68,7 @@ impl PoolState {
     /// Makes every backend except the active one a standby. Call this after `assign_standbys`.
     pub(in crate::upstream) fn restrict_to_active(&mut self, plan: &PoolPlan) {
         let id = match &self.active {
+            Some(active) if active.fence.is_raised() => None,
             Some(active) => Some(active.id),
             None => self.provisional_backend(plan),
         };
@@ -60,27 +79,34 @@ impl PoolState {
     }
 
     /// The ID that the backend of `choice` has in this pool, which may not list it.
+    ///
+    /// A choice stands for a server, whose name and address can both change. The pool takes the
+    /// strongest evidence of that server that leads to a listed backend.
     pub(in crate::upstream) fn local_id(&self, choice: Choice, plan: &PoolPlan) -> u64 {
-        let find = |id: u64| self.backends().find(|entry| entry.backend.id == id);
-        // DNS may swap names such as `primary.db` after a promotion, and not on all nodes together.
-        if plan.role.is_some()
-            && let Some(entry) = find(choice.backend)
-            && entry.role_rank(plan).is_some()
-            && entry.address().tcp().is_some_and(|address| !address.ip().is_loopback())
-        {
-            return choice.backend;
-        }
-        let id = choice.local_id(&self.unique_names(Some(choice)));
-        // After an edit of the name, a node with its own address for the backend matches neither the
-        // stored name nor the stored address.
-        if let Some(active) = &self.active
-            && (active.choice.has_same_backend(choice) || active.choice.backend == choice.backend)
-            && find(id).is_none()
-            && find(active.id).is_some()
-        {
-            return active.id;
-        }
-        id
+        let by_name = choice.local_id(&self.unique_names(Some(choice)));
+        let evidence = [self.id_by_role(choice, plan), Some(by_name), self.id_in_use(choice)];
+        evidence.into_iter().flatten().find(|id| self.by_id(*id).is_some()).unwrap_or(by_name)
+    }
+
+    /// The stored address, if the server there confirms it with its role. DNS may swap names such as
+    /// `primary.db` after a promotion, and not on all nodes together.
+    fn id_by_role(&self, choice: Choice, plan: &PoolPlan) -> Option<u64> {
+        let entry = self.by_id(choice.backend)?;
+        let is_routable = entry.address().tcp().is_some_and(|address| !address.ip().is_loopback());
+        let has_role = plan.role.is_some() && entry.role_rank(plan).is_some();
+        (is_routable && has_role).then_some(choice.backend)
+    }
+
+    /// The backend that the pool already uses for that name or address. After an edit of the name, a
+    /// node with its own address for the backend has no other evidence.
+    fn id_in_use(&self, choice: Choice) -> Option<u64> {
+        let active = self.active.as_ref()?;
+        (active.choice.has_same_backend(choice) || active.choice.backend == choice.backend)
+            .then_some(active.id)
+    }
+
+    pub(in crate::upstream) fn by_id(&self, id: u64) -> Option<&BackendEntry> {
+        self.backends().find(|entry| entry.backend.id == id)
     }
 
     pub(in crate::upstream) fn active_view(&self, plan: &PoolPlan) -> PoolView {

@@ -27,7 +27,7 @@ use tidegate_http::RequestCounts;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
-pub(super) use self::active::{ActiveBackend, LatestCheck};
+pub(super) use self::active::{ActiveBackend, ChoiceEffect, LatestCheck};
 use super::backend::PoolBackend;
 use super::health_checks::checker::Subscription;
 use super::health_checks::verdict_entry::VerdictEntry;

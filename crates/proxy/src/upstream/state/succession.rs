@@ -14,7 +14,7 @@ impl BackendEntry {
         self.health.latest_check.is_some_and(|check| check.has_passed)
     }
 
-    fn server(&self) -> Server<'_> {
+    pub(in crate::upstream) fn server(&self) -> Server<'_> {
         Server { role: self.health.role, history: &self.health.role_history }
     }
 }
@@ -70,7 +70,7 @@ impl PoolState {
             .any(|check| check.has_passed && check.unchanged_since > latest.started_at)
     }
 
-    fn is_incumbent(&self, entry: &BackendEntry) -> bool {
+    pub(in crate::upstream) fn is_incumbent(&self, entry: &BackendEntry) -> bool {
         let counters = self.active.as_ref().and_then(|active| active.counters.as_ref());
         counters.is_some_and(|counters| Arc::ptr_eq(counters, &entry.backend.counters))
     }

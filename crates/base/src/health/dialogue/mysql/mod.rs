@@ -1,6 +1,6 @@
 //! MySQL and MariaDB: reads the greeting, logs in without a password, runs a no-op statement and
 //! sends `COM_QUIT`. The statement detects a Galera node that is not ready, which accepts logins
-//! but rejects all queries. A role check can use a password, and runs two more queries.
+//! but rejects all queries. A role check can use a password, and runs further queries.
 //!
 //! The login is needed because a connection that closes earlier counts toward `max_connect_errors`.
 //! The server then blocks this host, including proxied clients. A successful login resets the
@@ -165,7 +165,9 @@ impl MysqlLogin {
             Progress::Done(report, description) => {
                 self.report = Some(report);
                 match report {
-                    RoleReport::Serving(_) => Finding::Up(description.to_owned()),
+                    RoleReport::Serving(_) | RoleReport::BusyDonor { .. } => {
+                        Finding::Up(description.to_owned())
+                    }
                     RoleReport::Stopped => Finding::Down(description.to_owned()),
                 }
             }
@@ -206,11 +208,14 @@ impl Dialogue for MysqlLogin {
             return down("not a MySQL response");
         };
         // The first byte is 0xff in an error, 10 in the greeting and 0 in an OK packet.
-        if *kind != 0xff
-            && let Some(results) = &mut self.results
-        {
-            let progress = results.read(payload);
-            return self.advance_queries(progress, used);
+        if let Some(results) = &mut self.results {
+            if *kind != 0xff {
+                let progress = results.read(payload);
+                return self.advance_queries(progress, used);
+            }
+            if let Some(query) = results.fallback(rest) {
+                return self.advance_queries(Progress::Send(query), used);
+            }
         }
         match (kind, &self.version) {
             (0xff, _) if self.queries_role && rest.starts_with(&GALERA_NOT_READY.to_le_bytes()) => {

@@ -30,7 +30,7 @@ impl Usage {
             return Usage::Interactive;
         }
         let is_one_shot = match kind {
-            CheckKind::Tcp => true,
+            CheckKind::Tcp => !target.expects_mysql_greeting(),
             // A backend may delay the body until its headers are acknowledged.
             CheckKind::Http { expect_body: None, .. } => target.protocol != BackendProtocol::Http2,
             _ => false,

@@ -12,6 +12,7 @@ mod unfinished;
 use http::request::Builder;
 use std::fmt::Display;
 use std::io;
+use std::io::ErrorKind::{HostUnreachable, NetworkDown, NetworkUnreachable, TimedOut};
 use std::time::Duration;
 
 pub(in crate::upstream) use datagram::{datagram_failure, run_datagram_check};
@@ -32,7 +33,7 @@ use self::mysql::MysqlTransport;
 pub(in crate::upstream) use self::unfinished::CheckState;
 use self::unfinished::KeptSocket;
 use crate::upstream::error::describe_handshake_error;
-use crate::upstream::plan::{BackendProtocol, CheckRequest};
+use crate::upstream::plan::{BackendProtocol, CheckRequest, MYSQL_PORT};
 
 /// Limit on response headers. It is above the largest `max_header`, so a backend that can serve
 /// clients does not fail its check.
@@ -49,8 +50,10 @@ pub(in crate::upstream) enum CheckOutcome {
     Unhealthy(String),
     /// The server has stated its role, or that it is stopped.
     Stated(RoleReport, String),
-    /// The connection attempt failed.
+    /// The backend's host rejected the connection attempt.
     Refused(String),
+    /// The connection attempt failed without a response from the backend's host.
+    Unreachable(String),
     TimedOut(String),
     /// The previous state still applies: this node lacked the resources to run the check, or the
     /// backend is at its own connection limit.
@@ -90,6 +93,11 @@ impl From<io::Error> for CheckOutcome {
         let message = format!("connect: {error}");
         if net::is_resource_exhaustion(&error) {
             CheckOutcome::Inconclusive(message)
+        } else if matches!(
+            error.kind(),
+            HostUnreachable | NetworkUnreachable | NetworkDown | TimedOut
+        ) {
+            CheckOutcome::Unreachable(message)
         } else {
             CheckOutcome::Refused(message)
         }
@@ -111,6 +119,13 @@ pub(in crate::upstream) struct CheckTarget<'a> {
     pub(in crate::upstream) protocol: BackendProtocol,
     /// Set if the connection must stay open after a timeout.
     pub(in crate::upstream) kept_socket: Option<&'a KeptSocket>,
+}
+
+impl CheckTarget<'_> {
+    /// Whether a TCP check must complete MySQL's handshake before it closes the connection.
+    fn expects_mysql_greeting(&self) -> bool {
+        self.tls.is_none() && self.address.tcp().is_some_and(|address| address.port() == MYSQL_PORT)
+    }
 }
 
 /// Checks once. `transport` carries state from one MySQL check of this backend to the next.
@@ -224,6 +239,9 @@ async fn run_protocol_check(
         Box::pin(run_dialogue(&mut *dialogue, stream, outcome)).await;
     } else {
         *outcome = Some(CheckOutcome::Healthy("connected".to_owned()));
+        if target.expects_mysql_greeting() {
+            Box::pin(mysql::complete_handshake(stream)).await;
+        }
     }
     false
 }
@@ -456,6 +474,6 @@ mod tests {
         assert!(matches!(outcome_for(libc::ECONNREFUSED), CheckOutcome::Refused(_)));
         assert!(matches!(outcome_for(libc::EADDRNOTAVAIL), CheckOutcome::Inconclusive(_)));
         // An IPv6 backend on a host without IPv6 is unusable and must be reported as down.
-        assert!(matches!(outcome_for(libc::ENETUNREACH), CheckOutcome::Refused(_)));
+        assert!(matches!(outcome_for(libc::ENETUNREACH), CheckOutcome::Unreachable(_)));
     }
 }

@@ -6,7 +6,7 @@
 use tidegate_base::common::Endpoint;
 use tidegate_base::health::{Finding, MysqlLogin, MysqlTlsUpgrade};
 use tidegate_net::tls::{OriginatePlan, Originator, Trust};
-use tokio::io::AsyncWriteExt as _;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use super::connection::{Usage, connect};
@@ -58,6 +58,12 @@ pub(super) async fn finish_login(user: &str, target: CheckTarget<'_>, stream: Tc
     run_dialogue(&mut new_login(user, target), stream, &mut None).await;
 }
 
+/// Attempts a login, and discards the result. Unlike an abandoned handshake, a rejected login does
+/// not count toward `max_connect_errors`.
+pub(super) async fn complete_handshake(stream: impl AsyncRead + AsyncWrite + Unpin) {
+    run_dialogue(&mut MysqlLogin::new("tidegate"), stream, &mut None).await;
+}
+
 /// Upgrades a new MySQL connection to TLS, logs in, and stores the result in `outcome`. Returns
 /// whether the TLS handshake succeeded. If it did not, `outcome` is unchanged.
 async fn check_over_tls(
@@ -94,5 +100,44 @@ fn new_login(user: &str, target: CheckTarget<'_>) -> MysqlLogin {
         MysqlLogin::for_role(user, target.mysql_password)
     } else {
         MysqlLogin::new(user)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tidegate_base::common::BackendSocket;
+    use tidegate_base::health::CheckKind;
+    use tidegate_net::TcpOptions;
+    use tokio::io::AsyncReadExt as _;
+
+    use super::super::run_protocol_check;
+    use super::*;
+    use crate::upstream::plan::{BackendProtocol, MYSQL_PORT};
+
+    #[tokio::test]
+    async fn tcp_check_completes_the_handshake_only_on_the_port_of_mysql() {
+        for (port, expects_login) in [(MYSQL_PORT, true), (80, false)] {
+            let target = CheckTarget {
+                address: &BackendSocket::Tcp(([127, 0, 0, 1], port).into()),
+                name: "a",
+                tcp: &TcpOptions::default(),
+                request: None,
+                queries_role: false,
+                mysql_password: None,
+                send_proxy: None,
+                tls: None,
+                protocol: BackendProtocol::Http1,
+                kept_socket: None,
+            };
+            let (client, mut server) = tokio::io::duplex(4096);
+            // A greeting, and the error "access denied".
+            server.write_all(b"\x03\0\0\0\x0a8\0\x03\0\0\x02\xff\x15\x04").await.unwrap();
+            let (kind, mut outcome, mut received) = (CheckKind::Tcp, None, Vec::new());
+            run_protocol_check(&kind, target, ("http", "a"), target.protocol, client, &mut outcome)
+                .await;
+            server.read_to_end(&mut received).await.unwrap();
+            assert!(matches!(outcome, Some(CheckOutcome::Healthy(_))), "{outcome:?}");
+            assert_eq!(!received.is_empty(), expects_login, "port {port}");
+        }
     }
 }

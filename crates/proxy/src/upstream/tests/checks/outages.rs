@@ -5,7 +5,7 @@
 
 use std::time::Instant;
 
-use tidegate_base::health::active::{Choice, Observation};
+use tidegate_base::health::active::{Choice, Electorate, Observation, Reach};
 use tidegate_base::health::failover::FailoverPlan;
 use tidegate_base::health::{Role, RoleReport, ServerRole};
 
@@ -265,4 +265,38 @@ async fn clients_wait_for_a_planned_switch_only_if_a_standby_can_serve() {
         let waits = matches!(result, Err(WaitingDialError::Unreachable(..)));
         assert_eq!(waits, expects_wait, "{result:?}");
     }
+}
+
+#[tokio::test]
+async fn lone_node_is_fenced_only_if_the_host_of_the_standby_is_silent() {
+    let alone = Reach { electorate: Electorate { voters: 3, connected: 1 }, responding: 1 };
+    let (timeout, unreachable, refusal) = (
+        CheckOutcome::TimedOut(String::new()),
+        CheckOutcome::Unreachable(String::new()),
+        CheckOutcome::Refused(String::new()),
+    );
+    for (case, role, failure, count, expected) in [
+        ("partition", ServerRole::Primary, &timeout, 3, true),
+        ("no route", ServerRole::Primary, &unreachable, 3, true),
+        ("one lost check", ServerRole::Primary, &timeout, 1, false),
+        ("stopped standby", ServerRole::Primary, &refusal, 3, false),
+        ("Galera", ServerRole::Synced, &timeout, 3, false),
+        ("Patroni", ServerRole::LockHolder, &timeout, 3, false),
+    ] {
+        let mut pair = Pair::start(role, |_| ());
+        let cut_reasons = pair.open_session();
+        (0..count).for_each(|_| pair.check(1, failure.clone()));
+        pair.pool.update_fence(alone, time::now());
+        assert_eq!(pair.pool.try_lease(client(), None).is_none(), expected, "{case}");
+        assert_eq!(cut_reasons().map(|reason| reason.is_some()), [expected; 2], "{case}");
+    }
+}
+
+#[tokio::test]
+async fn pool_of_one_backend_is_never_fenced() {
+    let mut pair = Pair::start(ServerRole::Primary, |_| ());
+    pair.time_out(1, 3);
+    assert!(pair.pool.may_need_fence());
+    pair.pool.update(Source::Config, vec![backend(pair.servers[0].1)]);
+    assert!(!pair.pool.may_need_fence());
 }
