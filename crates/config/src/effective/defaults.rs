@@ -3,7 +3,8 @@
 
 use tidegate_base::health::{CheckPlan, OutlierPlan};
 use tidegate_proxy::RuleSpec;
-use tidegate_proxy::upstream::plan::DEFAULT_CONNECT_ATTEMPTS;
+use tidegate_proxy::upstream::PoolPlan;
+use tidegate_proxy::upstream::plan::{DEFAULT_CONNECT_ATTEMPTS, MYSQL_PORT};
 
 use crate::file::{
     Authorization, File, HealthCheck, Mapping, PATRONI_PORT, ROLE_INTERVAL, Retries, Rule,
@@ -72,6 +73,12 @@ pub(super) fn shown_default(
     }
     match (section, key) {
         _ if OPT_IN_KEYS.contains(&key) => ShownDefault::Nothing,
+        // On MySQL's port, writing the section would turn on a check.
+        ("rules" | "upstreams", "health_check")
+            if !has(key) && any_pool_at(field, plan, is_unchecked_mysql) =>
+        {
+            ShownDefault::Nothing
+        }
         // For an explicitly set key, the plan holds the configured value rather than a default.
         ("", "workers") | ("cluster", "node_name") | ("rules", "name" | "slow_start")
             if has(key) =>
@@ -165,7 +172,9 @@ fn standby_default(
         ("health_check", "port") if has_value(written, "type", "patroni") => {
             ShownDefault::Value(u64::from(PATRONI_PORT).into())
         }
-        ("health_check", "on_down") | ("outlier", "failures") if may_have_standbys(field, plan) => {
+        ("health_check", "on_down") | ("outlier", "failures")
+            if any_pool_at(field, plan, PoolPlan::has_standbys) =>
+        {
             ShownDefault::Nothing
         }
         ("rules" | "upstreams", "balance")
@@ -178,13 +187,18 @@ fn standby_default(
     })
 }
 
-/// Whether the settings at `field` can belong to a pool with standbys.
-fn may_have_standbys(field: &str, plan: &Plan) -> bool {
+/// Whether the settings at `field` can belong to a pool that meets the `condition`.
+fn any_pool_at(field: &str, plan: &Plan, condition: fn(&PoolPlan) -> bool) -> bool {
     if let Some(rule) = rule_at(field, plan) {
-        return rule.pool_uses().any(|pool| pool.has_standbys());
+        return rule.pool_uses().any(condition);
     }
     let mut pools = plan.rules.iter().flat_map(|rule| rule.pool_uses());
-    pools.any(|pool| pool.upstream.is_some() && pool.has_standbys())
+    pools.any(|pool| pool.upstream.is_some() && condition(pool))
+}
+
+fn is_unchecked_mysql(pool: &PoolPlan) -> bool {
+    pool.check.kind.is_none()
+        && pool.backends.iter().any(|backend| backend.address.port == MYSQL_PORT)
 }
 
 /// The default of a pool setting that can be shown only as a comment.

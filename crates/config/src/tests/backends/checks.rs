@@ -105,14 +105,52 @@ fn reports_missing_and_unused_keys_with_hints() {
 }
 
 #[test]
+fn mysql_pool_has_no_check_by_default() {
+    let plan = |backends: &str| {
+        let text = format!("rules: [{{ listen: '127.0.0.1:1', backends: [{backends}] }}]");
+        load_valid(&text).plan.rules[0].pool.check.kind.clone()
+    };
+    assert_eq!(plan("'a:3306', 'b:3306'"), None);
+    assert_eq!(plan("'a:3306', 'b:80'"), Some(CheckKind::Tcp));
+    assert_eq!(plan("{ address: 'a:3306', check_port: 9200 }"), Some(CheckKind::Tcp));
+}
+
+#[test]
+fn mysql_failover_needs_a_check_unless_the_configuration_is_stored() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("lb.yaml");
+    for pool in [
+        "backends: ['a:3306', 'b:3306'], balance: active_standby",
+        "backends: ['a:3306', { address: 'b:3306', backup: true }]",
+    ] {
+        for text in [
+            format!("rules: [{{ listen: '127.0.0.1:1', {pool} }}]"),
+            format!(
+                "upstreams: [{{ name: db, {pool} }}]\nrules: [{{ listen: '127.0.0.1:1', upstream: db }}]"
+            ),
+        ] {
+            std::fs::write(&file, &text).unwrap();
+            let error = crate::load(&file).unwrap_err().to_string();
+            assert!(error.contains("a failover needs") && error.contains("type: mysql"), "{error}");
+            let stored = crate::load_stored(&file).unwrap();
+            assert_eq!(stored.plan.rules[0].pool.check.kind, Some(CheckKind::Tcp), "{text}");
+        }
+    }
+}
+
+#[test]
 fn warns_about_tcp_check_on_mysql_port() {
     let rule = |check: &str| {
         format!(
             "rules:\n  - {{ name: db, listen: \"127.0.0.1:1\", backends: [\"a:3306\"]{check} }}\n"
         )
     };
-    let (_, message, hint) = only_diagnostic(parse_text(&rule("")));
-    assert!(message.contains("max_connect_errors") && hint.contains("type: mysql"), "{message}");
+    for (check, expected) in
+        [("", "no health check"), (", health_check: { fall: 2 }", "failed login")]
+    {
+        let (_, message, hint) = only_diagnostic(parse_text(&rule(check)));
+        assert!(message.contains(expected) && hint.contains("type: mysql"), "{message}");
+    }
     for settings in ["type: mysql, user: u", "type: none", "port: 9200, type: http", "port: 9200"] {
         assert_eq!(
             load_valid(&rule(&format!(", health_check: {{ {settings} }}"))).warnings,

@@ -2,15 +2,16 @@
 
 use tidegate_base::health::{CheckKind, CheckPlan, DatagramCheck, Password};
 use tidegate_http::message::field_name::Role;
+use tidegate_proxy::upstream::plan::MYSQL_PORT;
 use tidegate_proxy::upstream::{BackendPlan, CheckRequest, PoolPlan};
 
 use crate::file::{CheckRole, CheckType, HealthCheck, OnDown};
 use crate::scalars::unescape;
 use crate::validate::Diagnostics;
+use crate::validate::context::RuleContext;
 
 /// The default user and database of PostgreSQL.
 const POSTGRES: &str = "postgres";
-const MYSQL_PORT: u16 = 3306;
 /// The largest UDP payload over IPv4, less a PROXY header without addresses.
 const MAX_DATAGRAM_BYTES: usize = 65_507 - 16;
 
@@ -57,21 +58,41 @@ pub(super) fn http_request(check: &HealthCheck) -> Option<CheckRequest> {
     })
 }
 
-/// Warns if a MySQL backend is checked with connections that do not log in.
-pub(super) fn warn_about_mysql_tcp_check(
-    pool: &PoolPlan,
-    field_path: &str,
+/// Turns off the default check of a MySQL pool, because only a check that logs in suits MySQL. A
+/// pool whose failover depends on a check must name one.
+pub(super) fn adapt_to_mysql(
+    pool: &mut PoolPlan,
+    context: RuleContext<'_>,
     diagnostics: &mut Diagnostics<'_>,
 ) {
-    let port = |backend: &BackendPlan| {
-        let check_port = pool.check_ports.get(&backend.address).copied().or(pool.check.port);
-        check_port.unwrap_or(backend.address.port)
+    const HINT: &str = "write `health_check: { type: mysql, user: tidegate }`, and create that user \
+                        without a password or privileges: CREATE USER tidegate@'%'";
+    let is_mysql = |backend: &&BackendPlan| {
+        pool.check_port(&backend.address).unwrap_or(backend.address.port) == MYSQL_PORT
     };
-    let is_tcp_check = pool.check.kind == Some(CheckKind::Tcp);
-    if is_tcp_check && pool.backends.iter().any(|backend| port(backend) == MYSQL_PORT) {
-        let message = "MySQL counts each TCP-only health check as a connection error, and blocks \
-                    this node after `max_connect_errors` of them";
-        diagnostics.warn(field_path, message, "write `type: mysql` and a `user`, or `type: none`");
+    let mysql_count = pool.backends.iter().filter(is_mysql).count();
+    if pool.check.kind != Some(CheckKind::Tcp) || mysql_count == 0 {
+        return;
+    }
+    let field = context.field("health_check");
+    // Other backends keep their check, and so do the routes that inherit it.
+    let is_optional = !diagnostics.positions.has(&field)
+        && mysql_count == pool.backends.len()
+        && context.rule.routes.is_empty();
+    if !is_optional {
+        let message = "a TCP check cannot tell whether MySQL works, and causes a failed login each \
+                    time, which keeps this node below `max_connect_errors`";
+        diagnostics.warn(&field, message, HINT);
+    } else if pool.active_standby || pool.backends.iter().any(|backend| backend.backup) {
+        // A stored configuration keeps its TCP check, which completes the handshake.
+        let message = "a failover needs a health check, and backends on port 3306 have none by \
+                    default, because a MySQL check needs a user";
+        diagnostics.unsafe_setting(&field, message, HINT);
+    } else {
+        pool.check.kind = None;
+        let message = "backends on port 3306 have no health check by default, so only clients \
+                    notice a failure";
+        diagnostics.warn(&field, message, HINT);
     }
 }
 

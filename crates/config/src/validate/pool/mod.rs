@@ -67,7 +67,7 @@ pub(super) fn plan(
     apply(rule.into(), &mut pool, context, diagnostics);
     check_queue(&pool, context, diagnostics);
     check_breaker(&pool, context, diagnostics);
-    check::warn_about_mysql_tcp_check(&pool, &context.field("health_check"), diagnostics);
+    check::adapt_to_mysql(&mut pool, context, diagnostics);
     pool
 }
 
