@@ -87,7 +87,7 @@ stage_peers() {
     TG_BIN=$binary benches/incidents.py --runs 3 --parallel 6 --check --nodes 3
 }
 
-# Fails over real Redis, Patroni and Galera servers, behind three nodes and behind one.
+# Fails over real Redis, Patroni, Galera and MariaDB servers, behind three nodes and behind one.
 stage_databases() {
     [ -n "${TIDEGATE_BIN:-}" ] || cargo build --locked --release --package tidegate
     local binary=${TIDEGATE_BIN:-$target/release/tidegate}

@@ -1,5 +1,5 @@
 #!/usr/bin/python3
-"""Compares tidegate with HAProxy in front of Redis with Sentinel, Patroni and Galera.
+"""Compares tidegate with HAProxy in front of Redis with Sentinel, Patroni, Galera and replicated MariaDB.
 
 All balancers serve the same three servers concurrently. tidegate has the settings of docs/databases.md, and
 `haproxy+peers` adds a shared stick table. Each kind of balancer gets 10 writes per second from three pools. A pool has
@@ -14,6 +14,9 @@ Scenarios:
   pair         Redis only. The primary and a replica are killed (`pair_kill`), and return together (`pair_return`).
   checkpoint   Patroni only. The primary restarts after a checkpoint of 15 s.
   join         Galera only. A new server copies the writer's data for 20 s, which blocks its writes.
+  backup       Galera only. A backup holds a read lock on the writer for 20 s.
+  outdated     MariaDB's only scenario. After a failover (`promotion`), the former primary boots writable, and the new
+               primary is stopped for 8 s.
 
 Columns:
   stalled_s      Seconds without an acknowledged write on the worst balancer, in gaps above 1 s
@@ -44,13 +47,14 @@ sys.path.append(str(Path(__file__).resolve().parent.parent))  # The directory th
 from balancers import HOSTS
 from database import SERVERS, Database
 from galera import Galera
+from mariadb import Mariadb
 from patroni import Patroni
 from processes import running, stop
 from report import Measurement, missed_targets
 from scenarios import SCENARIOS, run
 from sentinel import Redis
 
-DATABASES: dict[str, Callable[[], Database]] = {"redis": Redis, "patroni": Patroni, "galera": Galera}
+DATABASES: dict[str, Callable[[], Database]] = {"redis": Redis, "patroni": Patroni, "galera": Galera, "mariadb": Mariadb}
 COLUMNS = ["database", "event", "balancer", *Measurement._fields]
 
 

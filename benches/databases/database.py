@@ -76,6 +76,10 @@ class SqlDatabase(Database):
         return set(self.query("SELECT id FROM writes"))
 
 
+def connect_to_mysql(host: str, port: int, user: str) -> Any:
+    return pymysql.connect(host=host, port=port, user=user, database="test", autocommit=True)
+
+
 def wait(what: str, condition: Callable[[], object]) -> None:
     for _ in range(240):
         with suppress(*ERRORS):

@@ -12,7 +12,7 @@ from typing import Any
 
 import pymysql
 
-from database import ERRORS, SERVERS, SqlDatabase, wait
+from database import ERRORS, SERVERS, SqlDatabase, connect_to_mysql, wait
 from firewall import dropping
 from processes import running, spawn, stop
 
@@ -60,7 +60,7 @@ class Galera(SqlDatabase):
         wait(host, lambda: self.query("SHOW STATUS LIKE 'wsrep_ready'", self.connect(host, self.port)) == ["ON"])
 
     def connect(self, host: str, port: int) -> Any:
-        return pymysql.connect(host=host, port=port, user="root", database="test", autocommit=True)
+        return connect_to_mysql(host, port, "root")
 
     def write(self, connection: Any, key: str) -> str:
         return str(self.query(f"INSERT INTO writes VALUES ('{key}') RETURNING @@wsrep_node_name", connection)[0])
@@ -87,6 +87,15 @@ class Galera(SqlDatabase):
             wait("the transfer", lambda: local_state(donor) == DONOR)
             time.sleep(transfer_seconds)
         wait(joiner, lambda: local_state(joiner) == SYNCED)
+
+    def lock_writer(self, seconds: float) -> None:
+        """Holds a backup's read lock. The transfer method does not block, so the settings do not reveal the lock."""
+        with closing(self.connect(self.primary(), self.port)) as backup:
+            self.query("SET GLOBAL wsrep_sst_method = mariabackup", backup)
+            self.query("FLUSH TABLES WITH READ LOCK", backup)
+            time.sleep(seconds)
+            self.query("UNLOCK TABLES", backup)
+            self.query("SET GLOBAL wsrep_sst_method = rsync", backup)
 
 
 class Clustercheck(BaseHTTPRequestHandler):

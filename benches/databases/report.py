@@ -13,12 +13,13 @@ TARGETS = {
     ("galera", "switchover"): ("split_s", 1),
     ("galera", "return"): ("split_s", 1),
     ("galera", "unreachable"): ("split_s", 1),
+    ("mariadb", "outdated"): ("lost", 0),
 }
 # For a node that carries all writes. One of three nodes may fail a third as many.
 MAX_FAILED_IN_RESTART = 30
 MAX_SECONDS_BEHIND_HAPROXY = 1
 # In these events, tidegate may not lose more writes or sessions than the better of HAProxy's two configurations.
-NO_WORSE_THAN_HAPROXY = {"stall", "pair_return", "checkpoint", "join"}
+NO_WORSE_THAN_HAPROXY = {"stall", "pair_return", "checkpoint", "join", "backup"}
 
 
 class Write(NamedTuple):

@@ -11,6 +11,7 @@ from clients import CONNECTIONS, clients, pause_until_between_writes
 from database import SERVERS, Database, wait
 from firewall import dropping
 from galera import CLUSTERCHECK, Galera
+from mariadb import Mariadb
 from patroni import Patroni
 from processes import frozen
 from report import Measurement, Write, measure
@@ -21,7 +22,7 @@ SECONDS_AFTER_EVENT = 12
 
 class Scenario(NamedTuple):
     events: Callable[[Any], Iterator[str]]  # Causes events, and yields the name of each after the servers have settled.
-    applies_to: type = Database  # The class of the databases that can have these events.
+    applies_to: type | tuple[type, ...] = (Redis, Patroni, Galera)  # The databases that can have these events.
     haproxy: str | None = None  # Replaces the database's usual lines for HAProxy.
 
 
@@ -102,6 +103,23 @@ def join(database: Galera) -> Iterator[str]:
     yield "join"
 
 
+def backup(database: Galera) -> Iterator[str]:
+    database.lock_writer(seconds=20)
+    yield "backup"
+
+
+def outdated(database: Mariadb) -> Iterator[str]:
+    old = database.primary()
+    database.switch_over(old)
+    yield "promotion"
+    database.start(old)
+    time.sleep(5)
+    database.shut_down(database.primary())
+    time.sleep(8)
+    database.start(database.primary())
+    yield "outdated"
+
+
 SCENARIOS = {
     "switchover": Scenario(switchover),
     "kill": Scenario(kill),
@@ -111,6 +129,8 @@ SCENARIOS = {
     "pair": Scenario(pair, Redis),
     "checkpoint": Scenario(checkpoint, Patroni),
     "join": Scenario(join, Galera, CLUSTERCHECK),
+    "backup": Scenario(backup, Galera, CLUSTERCHECK),
+    "outdated": Scenario(outdated, Mariadb),
 }
 
 
