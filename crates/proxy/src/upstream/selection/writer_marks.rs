@@ -83,15 +83,16 @@ fn marked_standbys<'a>(
 /// Whether the pool has no choice yet, or an operator has drained or removed the active server. DNS
 /// and service discovery also withdraw a server that only restarts.
 fn is_given_up(state: &PoolState, plan: &PoolPlan) -> bool {
-    if state.active.is_none() {
-        return true;
-    }
+    let Some(active) = &state.active else { return true };
     if let Some(entry) = incumbent(state) {
         return entry.backend.weight == 0 || state.is_listed(&state.drained, entry);
     }
+    // A choice without a name may refer to one of several addresses of a host name.
+    let may_have_left_dns = active.choice.name.is_none() && !state.names.is_empty();
     let mut configured = plan.backends.iter().map(|backend| &backend.address);
     configured.all(|name| name.service().is_none() && name.srv_name().is_none())
         && state.unresolved_names().is_empty()
+        && !may_have_left_dns
 }
 
 fn incumbent(state: &PoolState) -> Option<&BackendEntry> {

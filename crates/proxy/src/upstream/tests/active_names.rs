@@ -1,6 +1,6 @@
 //! The active backend keeps its identity when its address changes.
 
-use tidegate_base::health::active::{Choice, NameId, Observation};
+use tidegate_base::health::active::{Choice, NameId, Observation, WriterMark, WriterMarks};
 use tidegate_base::health::{Role, ServerRole};
 use tidegate_net::resolver::SrvRecord;
 
@@ -206,4 +206,23 @@ async fn new_stored_address_triggers_one_lookup() {
         pool.follow_choice(moved);
         assert_eq!(std::pin::pin!(refresh.notified()).enable(), expected);
     }
+}
+
+#[tokio::test]
+async fn marked_server_does_not_replace_a_writer_that_has_left_dns() {
+    let (backends, role) = (vec![backend(address(9)), backend(name())], Some(Role::Primary));
+    let base = PoolPlan { active_standby: true, expects_one_primary: true, ..plan(&[]) };
+    let pool = start_pool(PoolPlan { backends, role, ..base });
+    resolve(&pool, &[1, 2]);
+    let marked = BackendSocket::Tcp(address(9));
+    pool.inner().state.lock().find(&marked).unwrap().health.role = Some(ServerRole::Primary);
+    let ids: Vec<_> = pool.active_view().candidates.iter().map(|candidate| candidate.id).collect();
+    pool.follow_choice(Choice::first(ids[1]));
+    let marks = WriterMarks::from([(ids[0], WriterMark::Returned)]);
+    for octets in [&[2][..], &[]] {
+        resolve(&pool, octets);
+        assert_eq!(pool.marked_view(&marks).candidates[0].observation, Observation::Down);
+    }
+    pool.update(Source::Config, vec![backend(address(9))]);
+    assert_eq!(pool.excluded_successors(&marks), []);
 }
