@@ -208,6 +208,7 @@ fn restore_neither_follows_nor_replaces_symbolic_links() {
     node.run("backup backup.tar.gz").expect(true, &[]);
     node.kill();
     fs::write(&page, "new").unwrap();
+    fs::remove_file(dir.join("state/lock")).unwrap();
 
     for (name, target) in [("lock", outside.join("lock")), ("before-restore", outside.clone())] {
         let link = dir.join("state").join(name);
