@@ -83,7 +83,7 @@ fn collect_gossip(metrics: &ClusterMetrics, out: &mut dyn Sink) {
 /// Reports the metrics of cluster-wide rate limits. Each key has an owner node, which counts
 /// the usage that the other nodes report to it.
 fn collect_rate_limits(metrics: &ClusterMetrics, out: &mut dyn Sink) {
-    let help = "Keys in this node's owner tables, as owner or backup.";
+    let help = "Keys in this node's owner tables, as owner, backup or spare copy.";
     out.gauge("tidegate_limit_books_keys", help, &[], metrics.owned_keys as f64);
     let help = "Rows in this node's owner tables, one per key and reporting node.";
     out.gauge("tidegate_limit_books_rows", help, &[], metrics.owned_rows as f64);
