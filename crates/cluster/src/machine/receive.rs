@@ -74,7 +74,10 @@ impl GossipMachine {
         }
         self.ownership.unresponsive.record_contact(sender);
         self.roster.record_contact(now, sender);
-        self.reachability.record_contact(now);
+        // A peer that has declared this node failed keeps sending joins.
+        if kind != Kind::Join {
+            self.reachability.record_contact(now, sender);
+        }
         self.check_loopback_member(now, from, sender)?;
         if kind == Kind::Swim {
             return self.receive_swim(now, sender, payload);

@@ -35,8 +35,9 @@ pub(crate) struct Reachability {
 
 #[derive(Clone, Copy, Debug)]
 struct Suspect {
+    /// The start of the suspicion, or the suspect's last datagram since then.
     since: Instant,
-    /// The suspect has not refuted the suspicion within the normal timeout.
+    /// The suspect has been silent for the normal timeout.
     is_overdue: bool,
 }
 
@@ -69,7 +70,7 @@ impl Reachability {
     ) {
         // A node without peers has had no reason to expect a datagram.
         if std::mem::take(&mut self.peer_count) == 0 {
-            self.record_contact(now);
+            (self.last_contact, self.is_isolated) = (now, false);
         }
         let previous = std::mem::take(&mut self.suspects);
         for (peer, state) in peers {
@@ -81,10 +82,13 @@ impl Reachability {
         }
     }
 
-    /// Records a datagram from any peer.
-    pub(crate) fn record_contact(&mut self, now: Instant) {
-        self.last_contact = now;
-        self.is_isolated = false;
+    /// Records a datagram from `peer`.
+    pub(crate) fn record_contact(&mut self, now: Instant, peer: Actor) {
+        (self.last_contact, self.is_isolated) = (now, false);
+        // In an overloaded cluster, datagrams arrive, but too late for probes and refutations.
+        if let Some(suspect) = self.suspects.get_mut(&peer) {
+            suspect.since = now;
+        }
     }
 
     /// Applies the timeouts. Call it with each maintenance. `is_lagging` is whether the failure
@@ -114,6 +118,10 @@ mod tests {
     use super::MemberState::{Alive, Suspect};
     use super::*;
 
+    fn peer(id: u64) -> Actor {
+        Actor { node: NodeId(id), boot: BootId::new(1) }
+    }
+
     struct Node {
         reachability: Reachability,
         now: Instant,
@@ -128,8 +136,7 @@ mod tests {
         }
 
         fn set_peers(&mut self, states: [MemberState; 2]) {
-            let actors = (1..).map(|id| Actor { node: NodeId(id), boot: BootId::new(1) });
-            self.reachability.set_peers(self.now, actors.zip(states));
+            self.reachability.set_peers(self.now, (1..).map(peer).zip(states));
         }
 
         /// Runs for `tenths` of a second, and returns the number of unreachable peers.
@@ -151,11 +158,20 @@ mod tests {
     }
 
     #[test]
+    fn suspect_that_keeps_sending_is_reachable() {
+        let mut node = Node::with_peers([Alive, Suspect]);
+        for _ in 0..10 {
+            assert_eq!(node.run(10, false), 0);
+            node.reachability.record_contact(node.now, peer(2));
+        }
+    }
+
+    #[test]
     fn silence_makes_all_peers_unreachable_until_a_datagram_arrives() {
         let mut node = Node::with_peers([Alive, Alive]);
         assert_eq!([24, 1].map(|tenths| node.run(tenths, false)), [0, 2]);
         assert_eq!(node.run(10, true), 2, "a lag does not end the isolation");
-        node.reachability.record_contact(node.now);
+        node.reachability.record_contact(node.now, peer(1));
         assert_eq!(node.run(1, false), 0);
     }
 

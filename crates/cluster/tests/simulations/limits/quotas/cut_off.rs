@@ -84,11 +84,12 @@ fn minority_reduces_its_share_about_when_the_majority_does() {
 
 /// The node still receives datagrams, but no peer responds to it.
 #[test]
-fn node_that_cannot_send_denies_within_the_normal_timeouts() {
+fn node_that_cannot_send_denies_before_it_declares_its_peers_failed() {
     let mut harness = cluster(1, LAN, 3, OnPartition::Full);
     [1, 2].into_iter().for_each(|peer| harness.fabric.cut(0, peer));
     let elapsed = time_until(&mut harness, |harness| is_reduced(harness, 0));
-    assert!(elapsed <= 4 * SECOND, "{elapsed:?}");
+    assert!(elapsed <= 5 * SECOND, "{elapsed:?}");
+    assert_eq!(harness.fabric.machine(0).alive_count(), 3);
 }
 
 /// The peers resume later, so the node receives nothing at first.
@@ -148,13 +149,18 @@ fn packet_loss_and_a_broken_link_reduce_no_share() {
     assert_full_share(&mut harness, &[0, 1, 2, 3, 4], scaled(30, 600) * SECOND);
 }
 
-/// The nodes have less CPU time than they need when they are idle.
+/// The nodes have about as much CPU time as they need when they are idle, or less. Membership itself
+/// can then declare a healthy node failed, which applies the policy as any failure does.
 #[test]
-fn starved_cluster_reduces_no_share() {
-    for (nodes, cores) in cases([(5, 0.004), (3, 0.002), (30, 0.05)]) {
+fn starved_cluster_reduces_no_share_while_it_keeps_its_members() {
+    for (nodes, cores) in [(5, 0.01), (5, 0.004), (5, 0.001), (3, 0.004), (3, 0.002), (12, 0.02)] {
         let mut harness = cluster(1, LAN, nodes, OnPartition::Proportional);
         harness.fabric.cpu.cores = Some(cores);
-        assert_full_share(&mut harness, &[0], 60 * SECOND);
-        assert_eq!(harness.fabric.false_failures, []);
+        for tick in 0..scaled(200, 1200) {
+            let has_all_members = harness.fabric.machine(0).alive_count() == nodes;
+            let is_early = is_reduced(&mut harness, 0) && has_all_members;
+            assert!(!is_early, "{nodes} nodes on {cores} cores, tick {tick}");
+            harness.fabric.run(TICK);
+        }
     }
 }

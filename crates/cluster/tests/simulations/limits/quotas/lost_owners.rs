@@ -131,10 +131,11 @@ fn new_owner_starts_from_the_level_that_another_node_has_seen() {
             harness.fabric.partition(&[0, 1], &Vec::from_iter(2..nodes));
             if is_detected {
                 wait_for_side(&mut harness, &[0, 1]);
-                wait(&mut harness, SECOND);
             }
-            let order = if is_detected { [1, 0] } else { [0, 1] };
-            let admitted = send(&mut harness, &order, QUOTA);
+            // Before the detection, only a claim brings the level of node 0 to a stand-in.
+            let early = send(&mut harness, &[0], u32::from(!is_detected));
+            wait(&mut harness, SECOND);
+            let admitted = early + send(&mut harness, &[1, 0], QUOTA);
             assert_eq!(admitted, 20.0, "{nodes} nodes, detected: {is_detected}, {limit:?}");
         }
     }
