@@ -202,13 +202,13 @@ async fn empty_replacements_do_not_confirm_each_other() {
         site.wait_for(node, "GET status", "may be outdated").await;
         site.wait_for(node, "GET status", "no API keys: waiting for a response").await;
     }
+    assert_eq!(site.statuses(&key).await, [503; 2]);
     let new_key = force_first_key(&site, 2, "globex").await;
     for node in [1, 2] {
         site.wait_until_ready(node).await;
         site.wait_for(node, "GET status", "may be outdated").await;
     }
     assert_eq!(site.statuses(&new_key).await, [200; 2]);
-    assert_eq!(site.statuses(&key).await, [503; 2]);
 
     site.start_node(0).await;
     for node in 0..3 {
