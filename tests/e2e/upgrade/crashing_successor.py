@@ -26,6 +26,7 @@ def reply(request_id: int, result: dict[str, object]) -> None:
 
 
 reply(read_request(), {"version": "9.9.9"})
-reply(read_request(), {"membership": {"label": "default", "address": sys.argv[1]}, "listeners": ["0.0.0.0:80"]})
+membership = {"label": "default", "address": sys.argv[1]}
+reply(read_request(), {"membership": membership, "listeners": ["0.0.0.0:80"], "has_lookups": True})
 read_request()
 sys.exit(7)
