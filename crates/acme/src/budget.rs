@@ -7,10 +7,10 @@ use crate::record::{HOUR_MS, ORDER_WINDOW_MS, Record};
 const CA_LIMIT: usize = 300;
 /// Failing configured names may use this part of [`CA_LIMIT`], which leaves the rest for new names.
 const FAILURE_SHARE: usize = CA_LIMIT / 2;
-/// Beyond that share, they get [`PACED_ORDERS`] in this time. That is half the rate at which Let's
-/// Encrypt refills its limit.
+/// Beyond that share, they get [`PACED_ORDERS`] in this time. Let's Encrypt refills ten orders
+/// meanwhile, so its limit recovers.
 const PACE_MS: u64 = 360_000;
-const PACED_ORDERS: usize = 5;
+const PACED_ORDERS: usize = 6;
 /// The handshakes that waited for a failed order end within this time, and are no new visitors.
 const VISITOR_MARGIN_MS: u64 = 2000;
 
@@ -26,7 +26,7 @@ pub struct OrderBudget {
     total: usize,
     /// The orders in the last three hours for names whose latest attempt has failed.
     failed: usize,
-    /// The part of `failed` that is from the last [`PACE_MS`].
+    /// The part of `failed` that is from the last [`PACE_MS`]. An order in flight counts twice.
     recently_failed: usize,
 }
 
@@ -82,7 +82,10 @@ impl OrderBudget {
             budget.total += usize::from(record.has_first_order_in_flight());
             if record.backoff.is_some() {
                 budget.failed += record.orders_within(ORDER_WINDOW_MS, now_ms);
-                budget.recently_failed += record.orders_within(PACE_MS, now_ms);
+                let recent = record.orders_within(PACE_MS, now_ms);
+                budget.recently_failed += recent;
+                budget.recently_failed +=
+                    usize::from(recent > 0 && record.has_first_order_in_flight());
             }
             let Some(demand) = &record.on_demand else { continue };
             budget.hourly.add(count(&demand.orders_ms, HOUR_MS), record);
@@ -109,7 +112,7 @@ impl OrderBudget {
     pub(crate) fn room_for_retries(&self) -> usize {
         let paced = PACED_ORDERS.saturating_sub(self.recently_failed);
         // Each retry may need two orders.
-        paced.max(FAILURE_SHARE.saturating_sub(self.total) / 2)
+        paced.max(FAILURE_SHARE.saturating_sub(self.total)) / 2
     }
 
     /// Whether failing names have used their share of the CA's limit.

@@ -116,6 +116,25 @@ fn failing_names_leave_orders_for_new_names_and_all_get_retries() {
 }
 
 #[test]
+fn retries_with_two_challenge_types_let_the_limit_refill() {
+    let (replica, _) = fail_for_hours(160, 4);
+    let orders = |entry: &Entry| entry.record.orders_within(3 * HOUR_MS, 4 * HOUR_MS);
+    let total: usize = replica.managed().map(|(_, entry)| orders(entry)).sum();
+    assert!(total <= 180, "{total} of the 300 orders in three hours");
+}
+
+#[test]
+fn retries_in_flight_reserve_their_second_order() {
+    let (mut replica, _) = fail_for_hours(160, 1);
+    let now_ms = 2 * HOUR_MS;
+    let retries = due(&replica, now_ms);
+    for (_, id) in &retries {
+        edit(&mut replica, *id, now_ms, |record| record.count_order(now_ms));
+    }
+    assert_eq!((retries.len(), due(&replica, now_ms).len()), (3, 3));
+}
+
+#[test]
 fn few_failing_names_keep_their_schedule() {
     let (replica, _) = fail_for_hours(5, 1);
     // The first attempt, and the retries after 2, 15 and 30 minutes.
