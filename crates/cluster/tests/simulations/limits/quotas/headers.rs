@@ -66,6 +66,20 @@ fn occasional_client_sees_an_exact_countdown_of_its_whole_quota() {
     }
 }
 
+/// Two requests per second need not be evenly spaced.
+#[test]
+fn back_to_back_pairs_see_an_exact_countdown() {
+    for links in [LAN, Links { latency: 15 * STEP, ..LAN }] {
+        let mut harness = advertising(links, daily_window(100));
+        for left in (0..100).rev() {
+            assert_eq!(remaining(&mut harness, left as usize % 3, (0, 0)), left, "{links:?}");
+            if left % 2 == 0 {
+                harness.fabric.run(SECOND);
+            }
+        }
+    }
+}
+
 #[test]
 fn parallel_requests_beyond_the_lease_include_the_usage_of_other_nodes() {
     let mut harness = advertising(Links { latency: 15 * STEP, ..LAN }, daily_window(100));
