@@ -69,7 +69,7 @@ const EQUIVALENTS: &[(&str, &str)] = &[
     ),
     ("{path}", "$uri $document_uri %[path] %HPO"),
     ("{query}", "$args $query_string $is_args$args $is_args$query_string %[query] %HQ"),
-    ("{path}{query}", "$request_uri %[pathq] %[url] %[capture.req.uri] %HU %REQ(:path)%"),
+    ("{uri}", "$request_uri %[pathq] %[url] %[capture.req.uri] %HU %REQ(:path)%"),
     (
         "{client}",
         "$remote_addr $binary_remote_addr $proxy_protocol_addr %[src] %ci \

@@ -23,9 +23,9 @@ fn only_warning(text: &str) -> ConfigError {
 fn suggests_valid_translation_of_foreign_template() {
     let redirect: fn(&str) -> String = |to| route(&format!("redirect: '{to}'"));
     for (config, foreign, native) in [
-        (redirect, "https://$host$request_uri", "https://{host}{path}{query}"),
+        (redirect, "https://$host$request_uri", "https://{host}{uri}"),
         (redirect, "/new$uri$is_args$args", "/new{path}{query}"),
-        (redirect, "https://%[hdr(host)]%[capture.req.uri]", "https://{host}{path}{query}"),
+        (redirect, "https://%[hdr(host)]%[capture.req.uri]", "https://{host}{uri}"),
         (redirect, "https://%REQ(:AUTHORITY)%/", "https://{host}/"),
         (header, "$remote_addr", "{client}"),
         (header, "%[src]", "{client}"),
@@ -39,9 +39,15 @@ fn suggests_valid_translation_of_foreign_template() {
 }
 
 #[test]
+fn suggested_url_within_a_query_keeps_its_own_query() {
+    let warning = only_warning(&route("redirect: '/login?next=$request_uri'"));
+    assert_eq!(warning.hint, "replace `$request_uri` with `{uri}`");
+}
+
+#[test]
 fn invalid_templates_get_their_translation_in_an_error() {
     for (to, native) in [
-        ("$scheme://$host$request_uri", "`{scheme}://{host}{path}{query}`"),
+        ("$scheme://$host$request_uri", "`{scheme}://{host}{uri}`"),
         ("https://{http.request.host}/", "`{host}`"),
         ("https://${server_name}/", "`{host}`"),
     ] {
