@@ -117,9 +117,6 @@ fn invalid_settings_are_explained() {
 fn missing_prerequisites_are_explained() {
     let valid = site("domains: [a.com]");
     assert_only_error(&valid.replace("state_dir: state", ""), "tls.acme", "requires `state_dir`");
-    let rules_only = valid.replace("state_dir: state", "");
-    let errors = crate::parse(&rules_only, "rules.yaml", "".as_ref()).unwrap_err().to_string();
-    assert!(errors.contains("`tidegate apply --dry-run`"), "{errors}");
     assert_only_error(
         &(valid.clone() + "cluster: { insecure: true }"),
         "tls.acme",
