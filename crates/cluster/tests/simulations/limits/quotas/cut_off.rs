@@ -1,6 +1,6 @@
 //! When a node applies `on_partition` and `on_isolated`, and the situations in which it must not.
 
-use tidegate_limits::{Consistency, OnIsolated};
+use tidegate_limits::{Consistency, LevelSink as _, OnIsolated};
 
 use super::harness::Totals;
 use super::*;
@@ -153,14 +153,24 @@ fn packet_loss_and_a_broken_link_reduce_no_share() {
 /// can then declare a healthy node failed, which applies the policy as any failure does.
 #[test]
 fn starved_cluster_reduces_no_share_while_it_keeps_its_members() {
-    for (nodes, cores) in [(5, 0.01), (5, 0.004), (5, 0.001), (3, 0.004), (3, 0.002), (12, 0.02)] {
-        let mut harness = cluster(1, LAN, nodes, OnPartition::Proportional);
-        harness.fabric.cpu.cores = Some(cores);
-        for tick in 0..scaled(200, 1200) {
-            let has_all_members = harness.fabric.machine(0).alive_count() == nodes;
-            let is_early = is_reduced(&mut harness, 0) && has_all_members;
-            assert!(!is_early, "{nodes} nodes on {cores} cores, tick {tick}");
-            harness.fabric.run(TICK);
-        }
-    }
+    let mut limit = daily_window(100);
+    limit.sharing.on_partition = OnPartition::Proportional;
+    let is_ever_early = |&(nodes, cores): &(usize, f64)| {
+        let mut fabric = Harness::new(1, LAN, nodes, vec![vec![limit.clone()]]).fabric;
+        fabric.run(3 * SECOND);
+        fabric.cpu.cores = Some(cores);
+        (0..scaled(200, 1200)).any(|_| {
+            fabric.run(TICK);
+            // A request would run the gossip machine of its node ahead of the starved ones.
+            (0..nodes).any(|node| {
+                let limits = fabric.hosts[node].registry.as_ref().unwrap();
+                let id = *limits.catalog().unwrap().configured.first().unwrap();
+                let quota = limits.limit_spec(id, fabric.now).unwrap().meter.burst();
+                quota < 100.0 && fabric.machine(node).alive_count() == nodes
+            })
+        })
+    };
+    let budgets = [(5, 0.01), (5, 0.004), (5, 0.001), (3, 0.004), (3, 0.002), (12, 0.02)];
+    let early = Vec::from_iter(budgets.into_iter().filter(is_ever_early));
+    assert!(early.is_empty(), "nodes and cores: {early:?}");
 }
