@@ -5,9 +5,9 @@
 //! peers' reports ─┘
 //! ```
 //!
-//! A node queries its peers only while it is impaired or fenced, or one of its pools is unsettled. The gossiped
-//! health votes would not suffice, because they contain neither the roles nor the choice that they
-//! refer to.
+//! A node queries its peers only while it is impaired or fenced, or one of its pools is unsettled.
+//! The gossiped health votes would not suffice, because they contain neither the roles nor the choice
+//! that they refer to.
 
 mod conditions;
 mod lifecycle;

@@ -45,9 +45,9 @@ pub(super) fn blocked_failovers(
             && views.get(&*name.0).is_some_and(has_lost_writer)
         {
             descriptions.push(format!(
-                "in {name}, {address} was writable beside the active backend, so it may lack data; \
-                 to use it anyway, set its `read_only` for a few seconds, or `tidegate drain` the \
-                 active backend"
+                "in {name}, {address} was writable beside or before the active backend, so it may \
+                 lack data; to use it anyway, set its `read_only` for a few seconds, or \
+                 `tidegate drain` the active backend"
             ));
         }
     }
