@@ -136,9 +136,10 @@ fn retries_in_flight_reserve_their_second_order() {
 
 #[test]
 fn few_failing_names_keep_their_schedule() {
-    let (replica, _) = fail_for_hours(5, 1);
-    // The first attempt, and the retries after 2, 15 and 30 minutes.
-    assert_eq!(replica.get(id("0.test")).unwrap().record.backoff.as_ref().unwrap().count, 4);
+    let (replica, _) = fail_for_hours(5, 3);
+    // The first attempt, and the retries after 2, 15, 30 and 60 minutes, plus up to 25% of jitter.
+    let backoffs = replica.managed().filter_map(|(_, entry)| entry.record.backoff.as_ref());
+    assert_eq!(Vec::from_iter(backoffs.map(|backoff| backoff.count)), [5; 5]);
 }
 
 #[test]
