@@ -1,4 +1,5 @@
-# Run `kubectl apply --server-side -k deploy/kubernetes`, or list this directory under `resources` in your own overlay.
+# Run `kubectl apply --server-side --force-conflicts -k deploy/kubernetes`,
+# or list this directory under `resources` in your own overlay.
 
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization

@@ -132,8 +132,9 @@ fn documented_apply_adds_both_https_ports_to_an_existing_service() {
         sh("sed -i 's/# \\(- .*port: 443\\)/\\1/' deploy/kubernetes/services.yaml");
         let apply = sh("grep -m 1 -o 'apply -.*deploy/kubernetes' deploy/kubernetes/README.md");
         sh(&format!("{KUBECTL} {}", apply.trim()));
-        let protocols = "{.items[*].spec.ports[?(@.targetPort==8443)].protocol}";
-        assert_eq!(sh(&format!("{KUBECTL} get services -o 'jsonpath={protocols}'")), "TCP UDP");
+        let protocols = "{.spec.ports[?(@.port==443)].protocol}";
+        let get = format!("{KUBECTL} get service tidegate -o 'jsonpath={protocols}'");
+        assert_eq!(sh(&get), "TCP UDP");
     });
 }
 
