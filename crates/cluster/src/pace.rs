@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use rand::{Rng, RngExt};
 
+/// Interval between calls to `Protocol::maintain`.
+pub(crate) const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(100);
 /// The number of peers for which the timers are designed.
 const PEERS_PER_STEP: usize = 9;
 const GROWTH_SLOWDOWN: u32 = 4;

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::limiter::meter::Meter;
 use super::plan::{Algorithm, Quota};
+pub use super::usage_ids::LimitIdentity;
 use super::usage_ids::UsageIds;
 use super::{LeaseAck, LeaseGrant, LeaseSizes};
 use tidegate_base::common::{KeyHash, LimitId};
@@ -356,28 +357,6 @@ pub struct LimitCatalog {
     pub slow_leases: BTreeMap<LimitId, u32>,
     /// A digest of those limits, their plans and their overrides. It is never 0.
     pub lease_digest: u64,
-}
-
-/// The properties by which an HTTP limit is recognized after an edit has changed its ID. The
-/// fields and their order are part of the usage file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LimitIdentity {
-    /// The ID of the limit's list, which equals the ID of its rule or route.
-    pub(super) list: LimitId,
-    pub(super) id: LimitId,
-    /// A hash of the attribute that the limit counts by.
-    pub(super) key: u64,
-    /// A hash of that attribute and the cost source.
-    pub(super) counter: u64,
-    /// A hash of the algorithm and its parameters.
-    pub(super) algorithm: u64,
-}
-
-impl LimitIdentity {
-    /// The ID of the limit's list.
-    pub fn list(&self) -> LimitId {
-        self.list
-    }
 }
 
 /// Buckets from the local table of one limit.

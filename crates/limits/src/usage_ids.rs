@@ -10,11 +10,31 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use tidegate_base::common::LimitId;
 
-use crate::cluster_api::LimitIdentity;
-
 /// The weight of an admission in a cluster. A host that joins must not reset the cluster's quotas
 /// merely because it has served more requests on its own.
 const CLUSTER_WEIGHT: u64 = 100;
+
+/// The properties by which an HTTP limit is recognized after an edit has changed its ID. The
+/// fields and their order are part of the usage file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LimitIdentity {
+    /// The ID of the limit's list, which equals the ID of its rule or route.
+    pub(super) list: LimitId,
+    pub(super) id: LimitId,
+    /// A hash of the attribute that the limit counts by.
+    pub(super) key: u64,
+    /// A hash of that attribute and the cost source.
+    pub(super) counter: u64,
+    /// A hash of the algorithm and its parameters.
+    pub(super) algorithm: u64,
+}
+
+impl LimitIdentity {
+    /// The ID of the limit's list.
+    pub fn list(&self) -> LimitId {
+        self.list
+    }
+}
 
 /// Everything beyond the configuration that determines the ID of a counter.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -24,8 +24,6 @@ use std::time::Duration;
 use advertise::{address_for_saved_peers, find_advertise_address, follows_routes};
 use interfaces::local_address_for_remote;
 use parking_lot::Mutex;
-use rand::TryRng;
-use rand::rngs::SysRng;
 use status::{AgentStatus, PublishedVotes};
 use tidegate_base::common::{Actor, BootId, KeyHash, LimitId, NodeId, NodeName, Publisher, time};
 use tidegate_net::raise_thread_priority;
@@ -45,7 +43,7 @@ use crate::limits::usage_store::UsageStore;
 use crate::machine::{GossipMachine, MachineDeps, Setup};
 use crate::membership::roster::MemberView;
 use crate::plan::SyncAddress;
-use crate::state::{State, StateWriter};
+use crate::state::{State, StateWriter, random_u64};
 use crate::{ClusterPlan, tickets};
 
 /// Target of the agent's events, which `log.level` selects.
@@ -304,8 +302,4 @@ fn enlarge_receive_buffer(socket: &UdpSocket) {
             tracing::info!(target: LOG, %error, "cannot enlarge the gossip receive buffer")
         }
     }
-}
-
-pub(crate) fn random_u64() -> io::Result<u64> {
-    SysRng.try_next_u64().map_err(io::Error::other)
 }

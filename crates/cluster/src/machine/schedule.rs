@@ -10,8 +10,8 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use crate::grid::Grid;
+use crate::pace::MAINTENANCE_INTERVAL;
 use crate::pace::Pace;
-use crate::protocol::MAINTENANCE_INTERVAL;
 
 /// The [`Pace::delay`] between two refreshes, which then apply all changes in one pass.
 const REFRESH_PAUSE: Duration = Duration::from_millis(20);

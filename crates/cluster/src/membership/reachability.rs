@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 use tidegate_base::common::Actor;
 
 use super::roster::MemberState;
+use crate::pace::MAINTENANCE_INTERVAL;
 use crate::plan::profile::Profile;
-use crate::protocol::MAINTENANCE_INTERVAL;
 
 /// A check that is this late indicates that the process was paused.
 const STALL_THRESHOLD: Duration = Duration::from_millis(250);

@@ -9,7 +9,7 @@ pub(crate) mod anti_entropy;
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use rand::rngs::StdRng;
 use tidegate_base::common::Actor;
@@ -27,9 +27,6 @@ use crate::transport::budget::{Priority, SendBudget};
 use crate::transport::peer_sessions::PeerSessions;
 use crate::wire::records::Record;
 use crate::wire::{Kind, Reason};
-
-/// Interval between calls to [`Protocol::maintain`].
-pub(crate) const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A gossip protocol. Only `new` and `receive` are required.
 pub(crate) trait Protocol {
@@ -51,7 +48,7 @@ pub(crate) trait Protocol {
         None
     }
 
-    /// Does periodic work, every [`MAINTENANCE_INTERVAL`] and just before `poll`. All protocols
+    /// Does periodic work, every `MAINTENANCE_INTERVAL` and just before `poll`. All protocols
     /// share this timer so that an idle node wakes up less often. While nothing happens, this must
     /// not visit every member.
     fn maintain(&mut self, _cx: &mut Context<'_>) {}

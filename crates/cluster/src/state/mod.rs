@@ -19,13 +19,14 @@ use std::net::SocketAddr;
 
 pub use dir::{DirLockedError, SavedState, StateDir};
 pub use loss::{WatchedFile, set_aside};
+use rand::TryRng;
+use rand::rngs::SysRng;
 use serde::{Deserialize, Serialize};
 pub use standalone::StandaloneStore;
 use tidegate_base::common::NodeId;
 pub(crate) use writer::OverrideSaver;
 pub use writer::{StateWriter, WriterStatus};
 
-use crate::agent::random_u64;
 use crate::wire::records::InactiveMember;
 
 /// Maximum number of remembered peers. Beyond it, the least recently seen are dropped.
@@ -101,6 +102,10 @@ impl State {
         prune_addresses(&mut self.contacts, unix_ms);
         true
     }
+}
+
+pub(crate) fn random_u64() -> io::Result<u64> {
+    SysRng.try_next_u64().map_err(io::Error::other)
 }
 
 /// Returns a random node ID.

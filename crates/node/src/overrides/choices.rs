@@ -22,11 +22,6 @@ pub(crate) struct PoolChoices {
     dropped: Mutex<ChoicesByPool>,
 }
 
-/// The pools that use one backend at a time.
-pub(crate) fn active_standby_pools(snapshot: &Snapshot) -> impl Iterator<Item = &Arc<Pool>> {
-    snapshot.pools().filter(|pool| pool.plan().active_standby)
-}
-
 impl PoolChoices {
     pub(super) fn new(overrides: Arc<Overrides>) -> Self {
         PoolChoices { overrides, dropped: Mutex::default() }
@@ -35,7 +30,7 @@ impl PoolChoices {
     /// Makes each pool of `snapshot` follow its stored choice.
     pub(super) fn apply(&self, snapshot: &Snapshot) {
         let stored = self.stored();
-        for pool in active_standby_pools(snapshot) {
+        for pool in snapshot.active_standby_pools() {
             if let Some(choice) = stored.get(&pool.plan().rule) {
                 pool.follow_choice(*choice);
                 continue;
@@ -65,7 +60,7 @@ impl PoolChoices {
         let mut running = stored.clone();
         running.retain(|name, _| before.contains(name));
         let mut dropped = self.dropped.lock();
-        for pool in active_standby_pools(next).filter(|pool| !before.contains(&pool.plan().rule)) {
+        for pool in next.active_standby_pools().filter(|pool| !before.contains(&pool.plan().rule)) {
             let name = &pool.plan().rule;
             // A stored choice means that peers already run the pool, so it takes precedence. The
             // exception is a choice that is unchanged since this node removed the pool, as when a
@@ -88,7 +83,7 @@ impl PoolChoices {
     /// then, because peers may still follow it, and the choices of deleted pools have ended.
     pub(crate) fn inherit_at_startup(&self, snapshot: &Snapshot, map: Option<&PoolMap>) {
         let (stored, unused) = (self.stored(), self.unused(snapshot));
-        for pool in active_standby_pools(snapshot) {
+        for pool in snapshot.active_standby_pools() {
             if stored.contains_key(&pool.plan().rule) {
                 continue;
             }
@@ -126,7 +121,7 @@ impl PoolChoices {
 }
 
 fn pool_names(snapshot: &Snapshot) -> HashSet<&RuleName> {
-    active_standby_pools(snapshot).map(|pool| &pool.plan().rule).collect()
+    snapshot.active_standby_pools().map(|pool| &pool.plan().rule).collect()
 }
 
 /// The choice with which a new `pool` starts, so that a rename or a move causes no failback.
@@ -154,7 +149,8 @@ fn newest_listed<'a>(
 /// The newest choice among the pools of `snapshot` that have the same servers as `pool`. Without it,
 /// a second rule would start a second writer.
 fn choice_of_sibling(pool: &Pool, choices: &ChoicesByPool, snapshot: &Snapshot) -> Option<Choice> {
-    active_standby_pools(snapshot)
+    snapshot
+        .active_standby_pools()
         .filter(|other| has_same_servers(other.plan(), pool.plan()))
         .filter_map(|other| choices.get(&other.plan().rule).copied())
         .max()

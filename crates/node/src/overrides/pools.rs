@@ -16,7 +16,7 @@ use tidegate_proxy::upstream::Source;
 use tokio::sync::Notify;
 
 use super::backend_overrides;
-use super::choices::{PoolChoices, active_standby_pools};
+use super::choices::PoolChoices;
 use super::drain_starts::DrainStarts;
 use super::split_overrides::{self, SplitRoute};
 use crate::change::moved_pools::{self, SupersededOverride};
@@ -157,7 +157,7 @@ impl PoolOverrides {
             }
         }
         *previous = closing_drains;
-        if active_standby_pools(snapshot).next().is_some() {
+        if snapshot.active_standby_pools().next().is_some() {
             self.choices.apply(snapshot);
             self.choice_inputs_changed.notify_one();
         }

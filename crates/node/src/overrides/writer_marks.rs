@@ -11,8 +11,6 @@ use tidegate_base::health::active::{Choice, MarkChange, WriterMark, WriterMarks}
 use tidegate_cluster::overrides::{OverrideStore, Overrides};
 use tidegate_proxy::Snapshot;
 
-use super::choices::active_standby_pools;
-
 const PREFIX: &str = "writable.invalid#";
 /// The `backend` of a mark's choice. The greater value wins between choices of one version.
 const CONCURRENT: u64 = 1;
@@ -20,7 +18,7 @@ const RETURNED: u64 = 2;
 
 /// The stored marks, or none if no pool of `snapshot` uses them.
 pub(crate) fn load(overrides: &Overrides, snapshot: &Snapshot) -> WriterMarks {
-    if !active_standby_pools(snapshot).any(|pool| pool.plan().expects_one_primary) {
+    if !snapshot.active_standby_pools().any(|pool| pool.plan().expects_one_primary) {
         return WriterMarks::new();
     }
     let choices = overrides.with_store(OverrideStore::choices);
@@ -56,7 +54,8 @@ pub(crate) fn update(overrides: &Overrides, snapshot: &Snapshot, now: Instant) {
 pub(super) fn remove_used(choices: &mut HashMap<RuleName, Choice>, snapshot: &Snapshot) {
     let listed = changes(snapshot);
     // A container's name has no address while the container restarts.
-    let is_incomplete = active_standby_pools(snapshot)
+    let is_incomplete = snapshot
+        .active_standby_pools()
         .any(|pool| pool.plan().expects_one_primary && pool.active_view().has_unresolved_names);
     choices.retain(|name, _| {
         !server_key(name).is_some_and(|key| is_incomplete || listed.contains_key(&key))
@@ -66,7 +65,7 @@ pub(super) fn remove_used(choices: &mut HashMap<RuleName, Choice>, snapshot: &Sn
 /// The change for each listed server. Several pools can list one server.
 fn changes(snapshot: &Snapshot) -> HashMap<u64, Option<MarkChange>> {
     let mut changes = HashMap::<u64, Option<MarkChange>>::new();
-    for (key, change) in active_standby_pools(snapshot).flat_map(|pool| pool.mark_changes()) {
+    for (key, change) in snapshot.active_standby_pools().flat_map(|pool| pool.mark_changes()) {
         let merged = changes.entry(key).or_default();
         *merged = change.max(*merged);
     }

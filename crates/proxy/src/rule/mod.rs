@@ -297,6 +297,11 @@ impl Snapshot {
         distinct(self.rules.iter().flat_map(|rule| rule.pool_uses()).map(Pool::base))
     }
 
+    /// The pools that use one backend at a time.
+    pub fn active_standby_pools(&self) -> impl Iterator<Item = &Arc<Pool>> {
+        self.pools().filter(|pool| pool.plan().active_standby)
+    }
+
     /// The idle pools of all rules, which are computed on first use.
     pub fn idle_pools(&self) -> &IdlePools {
         self.idle_pools_cache

@@ -2,14 +2,8 @@
 //! replica. Such a server probably lacks data, so it is no successor until it has been seen read-only.
 
 use std::collections::HashMap;
-use std::time::{Duration, Instant};
 
 use super::succession::Server;
-use crate::health::role::{Role, ServerRole};
-
-/// How long after a promotion a node marks the failed primary. Without a limit, a node that cannot
-/// see that server return read-only would restore its mark forever.
-const PROMOTION_WINDOW: Duration = Duration::from_secs(30);
 
 /// The mark of each server that has one, by the hash of its name or address.
 pub type WriterMarks = HashMap<u64, WriterMark>;
@@ -30,81 +24,6 @@ pub enum MarkChange {
     Set(WriterMark),
     /// The server is read-only or active. This takes precedence if several pools list the server.
     Lift,
-}
-
-/// When a server was writable, according to one node's checks.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct WritableHistory {
-    /// The current run of writable results.
-    period: Option<Period>,
-    /// The run of writable results that the current run of failed checks has ended.
-    period_before_failure: Option<Period>,
-    /// The latest run of read-only results.
-    read_only_period: Option<Period>,
-    /// The last check found the server read-only.
-    is_read_only: bool,
-    /// The server has changed from writable to read-only without a failed check.
-    was_demoted: bool,
-    /// The server has had an outage since it was last read-only or active.
-    was_down: bool,
-}
-
-/// The time in which consecutive checks prove that a server had one role.
-#[derive(Clone, Copy, Debug)]
-struct Period {
-    /// The end of the first check.
-    since: Instant,
-    /// The start of the last check.
-    until: Instant,
-}
-
-impl Period {
-    /// Servers are checked at different times, so two single results prove no overlap.
-    fn overlaps(self, other: Period) -> bool {
-        self.since.max(other.since) < self.until.min(other.until)
-    }
-}
-
-impl WritableHistory {
-    pub(super) fn record_role(&mut self, role: ServerRole, started_at: Instant, now: Instant) {
-        let extend = |earlier: Option<Period>| Period {
-            since: earlier.map_or(now, |period| period.since),
-            until: started_at,
-        };
-        let current_read_only_period = if self.is_read_only { self.read_only_period } else { None };
-        self.is_read_only = role.rank(Role::Primary).is_none();
-        self.was_demoted = self.is_read_only && (self.was_demoted || self.period.is_some());
-        self.was_down &= !self.is_read_only;
-        self.period = (role == ServerRole::Primary).then_some(extend(self.period));
-        self.period_before_failure = None;
-        if self.is_read_only {
-            self.read_only_period = Some(extend(current_read_only_period));
-        }
-    }
-
-    pub(super) fn record_failure(&mut self, is_down: bool) {
-        *self = WritableHistory {
-            period_before_failure: self.period.or(self.period_before_failure),
-            read_only_period: self.read_only_period,
-            was_down: self.was_down || is_down,
-            ..Default::default()
-        };
-    }
-
-    pub(super) fn record_active(&mut self) {
-        self.was_down = false;
-    }
-
-    /// Whether this server was a replica while `former` was writable, and has just been promoted in
-    /// its absence. Servers with shared storage never run together, so they do not qualify.
-    fn has_just_replaced(self, former: WritableHistory) -> bool {
-        let (Some(as_primary), Some(as_replica)) = (self.period, self.read_only_period) else {
-            return false;
-        };
-        former.was_down
-            && former.period_before_failure.is_some_and(|period| period.overlaps(as_replica))
-            && as_primary.until < as_replica.until + PROMOTION_WINDOW
-    }
 }
 
 impl Server<'_> {
@@ -143,8 +62,11 @@ impl Server<'_> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use std::time::{Duration, Instant};
+
     use crate::common::time;
+    use crate::health::active::writable::WritableHistory;
+    use crate::health::role::ServerRole;
 
     /// The history after one check per second, each with a `p`rimary, a `r`eplica or an outage (`x`).
     fn replay(results: &str, start: Instant) -> WritableHistory {

@@ -15,6 +15,7 @@ mod succession;
 #[cfg(test)]
 mod tests;
 mod view;
+mod writable;
 
 pub use decision::{Decision, Electorate};
 pub use fence::{Fence, Reach};

@@ -11,8 +11,8 @@
 
 use std::time::{Duration, Instant};
 
-use super::marks::WritableHistory;
 use super::view::{Claim, Observation};
+use super::writable::WritableHistory;
 use crate::health::role::{Role, ServerRole};
 
 /// How long an active Galera node may block writes, as a donor or because it is frozen. A switch

@@ -17,8 +17,9 @@ use super::pull::Puller;
 use super::shared::Purges;
 use crate::io::{MachineDeps, Setup};
 use crate::membership::identity::Identity;
+use crate::pace::MAINTENANCE_INTERVAL;
 use crate::protocol::acknowledgements::Acknowledgements;
-use crate::protocol::{Context, MAINTENANCE_INTERVAL, MemberEvent, Protocol, Received};
+use crate::protocol::{Context, MemberEvent, Protocol, Received};
 use crate::wire::records::{
     OriginRow, PullPurgeSummary, PullPurges, PurgeDigest, PurgeSummary, Record,
 };

@@ -23,7 +23,8 @@ use crate::io::{MachineDeps, Setup};
 use crate::limits::owners::Owners;
 use crate::membership::identity::Identity;
 use crate::metrics::PermitMetrics;
-use crate::protocol::{Context, MAINTENANCE_INTERVAL, MemberEvent, Protocol, Received};
+use crate::pace::MAINTENANCE_INTERVAL;
+use crate::protocol::{Context, MemberEvent, Protocol, Received};
 use crate::wire::records::Record;
 
 /// Minimum interval between rounds. The messages of one round share datagrams.

@@ -27,7 +27,6 @@ use crate::change::summary::keys_requiring_restart;
 use crate::lifecycle::upgrade::{OldProcesses, ProcessGroup};
 use crate::overrides::backend_overrides::OverrideEntry;
 use crate::overrides::bans::BanEnforcer;
-use crate::overrides::choices::active_standby_pools;
 use crate::overrides::pools::PoolOverrides;
 use crate::services::acme::Acme;
 use crate::services::attendance::Attendance;
@@ -169,7 +168,7 @@ impl StatusView {
     /// The active backend of each `active_standby` pool, and the pools in which it is not up.
     fn active_backends(&self) -> (BTreeMap<String, String>, Vec<String>) {
         let (mut addresses, mut unavailable) = (BTreeMap::new(), BTreeSet::new());
-        for pool in active_standby_pools(&self.node.config.snapshot()) {
+        for pool in self.node.config.snapshot().active_standby_pools() {
             let Some(address) = pool.active_address() else { continue };
             let name = pool.plan().rule.to_string();
             // Every other backend is a standby, so only the active one can be usable.

@@ -20,7 +20,6 @@ use super::uses_upstream;
 use crate::change::pool_map::{PlanChange, PoolMap};
 use crate::change::route_table::{RouteTable, is_upstream};
 use crate::change::snapshots::SnapshotPublisher;
-use crate::overrides::choices::active_standby_pools;
 use crate::overrides::pools::PoolOverrides;
 use crate::peers::peer_calls::{PeerQuery, parse_envelope};
 use crate::services::{Hook, Service, Startup, done};
@@ -171,7 +170,7 @@ impl MovedPools {
     /// Copies and applies the choices of the pools that got another key while this node was stopped.
     pub(crate) fn inherit_choices_at_startup(&self) {
         let (plan, snapshot) = (self.node.config.plan(), self.node.config.snapshot());
-        if active_standby_pools(&snapshot).next().is_none() {
+        if snapshot.active_standby_pools().next().is_none() {
             return;
         }
         let map = self.saved_layout().map(|layout| self.map_from(Some(layout)));

@@ -22,7 +22,6 @@ pub(crate) use self::store::LayoutStore;
 use super::moves::Move;
 use super::route_table::is_upstream;
 use crate::overrides::backend_overrides::value_for;
-use crate::overrides::choices::active_standby_pools;
 
 /// An override that stayed behind when its backend moved, and one of its copies.
 pub(crate) struct SupersededOverride {
@@ -45,9 +44,10 @@ pub(crate) fn adopt_connections(previous: &Snapshot, next: &Snapshot, moves: &[&
     }
     // A failover must also reset the connections from before a rule was renamed.
     for removed in
-        active_standby_pools(previous).filter(|pool| !new.contains_key(&pool.plan().rule))
+        previous.active_standby_pools().filter(|pool| !new.contains_key(&pool.plan().rule))
     {
-        for pool in active_standby_pools(next).filter(|pool| !old.contains_key(&pool.plan().rule)) {
+        for pool in next.active_standby_pools().filter(|pool| !old.contains_key(&pool.plan().rule))
+        {
             if pool.active_address() == removed.active_address() {
                 pool.adopt_connections(removed);
             }

@@ -10,7 +10,6 @@ use tokio::time::timeout;
 
 use super::{ActiveBackends, multiple_primaries, store};
 use crate::admin::problems::ProblemCause;
-use crate::overrides::choices::active_standby_pools;
 use crate::services::{Drain, Hook, Service, Startup, done};
 use crate::state::Tasks;
 use crate::storage::state_file::StateFile;
@@ -66,7 +65,7 @@ impl Service for Arc<ActiveBackends> {
 
 /// Adopts the peers' choices before the node accepts its first client.
 async fn catch_up(service: &Arc<ActiveBackends>) {
-    if active_standby_pools(&service.deps.node.config.snapshot()).next().is_none() {
+    if service.deps.node.config.snapshot().active_standby_pools().next().is_none() {
         return;
     }
     let queries = service.connected_peers().into_iter().map(|peer| Arc::clone(service).query(peer));

@@ -9,15 +9,13 @@ use tidegate_base::health::active::{Observation, PoolView, WriterMarks};
 use tidegate_proxy::Snapshot;
 use tidegate_proxy::upstream::{BackendState, BackendStatus};
 
-use crate::overrides::choices::active_standby_pools;
-
 /// A switchover can overlap briefly, and the servers are checked at different times.
 const REPORT_AFTER: Duration = Duration::from_secs(5);
 
 /// Describes each such pool, with the time from which to report it.
 pub(super) fn find(snapshot: &Snapshot, now: Instant) -> Vec<(String, Instant)> {
     let mut conditions = Vec::new();
-    for pool in active_standby_pools(snapshot).filter(|pool| pool.plan().expects_one_primary) {
+    for pool in snapshot.active_standby_pools().filter(|pool| pool.plan().expects_one_primary) {
         let addresses = writable_servers(&pool.snapshot().backends);
         if addresses.len() > 1 {
             let description = format!(
@@ -39,7 +37,7 @@ pub(super) fn blocked_failovers(
     marks: &WriterMarks,
 ) -> Vec<String> {
     let mut descriptions = Vec::new();
-    for pool in active_standby_pools(snapshot) {
+    for pool in snapshot.active_standby_pools() {
         let name = &pool.plan().rule;
         if let Some(address) = pool.excluded_successors(marks).first()
             && views.get(&*name.0).is_some_and(has_lost_writer)

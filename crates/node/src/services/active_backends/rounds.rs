@@ -11,7 +11,6 @@ use tidegate_proxy::Snapshot;
 
 use super::reports::Report;
 use super::{ActiveBackends, multiple_primaries, store};
-use crate::overrides::choices::active_standby_pools;
 use crate::overrides::writer_marks;
 use crate::peers::peer_calls::{PeerQuery, parse_envelope};
 
@@ -42,7 +41,7 @@ impl ActiveBackends {
         writer_marks::update(&self.deps.overrides, &snapshot, now);
         let marks = writer_marks::load(&self.deps.overrides, &snapshot);
         let (views, members) = (views(&snapshot, &marks), self.connected_peers());
-        let is_fenced = active_standby_pools(&snapshot).any(|pool| pool.is_fenced());
+        let is_fenced = snapshot.active_standby_pools().any(|pool| pool.is_fenced());
         let needs_reports = is_fenced || self.deps.readiness.is_impaired();
         let mut reports = self.reports.lock();
         for peer in reports.start_queries(now, &members, &views, needs_reports) {
@@ -108,7 +107,7 @@ impl ActiveBackends {
     ) {
         // Counting the voters is costly, and matters only to a node that misses its standbys.
         let mut pools =
-            active_standby_pools(snapshot).filter(|pool| pool.may_need_fence()).peekable();
+            snapshot.active_standby_pools().filter(|pool| pool.may_need_fence()).peekable();
         if pools.peek().is_none() {
             return;
         }
@@ -169,7 +168,7 @@ impl ActiveBackends {
         self.deps.readiness.has_replacement.store(has_replacement, Relaxed);
 
         let mut cut_off = Vec::new();
-        for pool in active_standby_pools(snapshot).filter(|pool| !pool.has_available_backend()) {
+        for pool in snapshot.active_standby_pools().filter(|pool| !pool.has_available_backend()) {
             let (name, check) = (pool.plan().rule.to_string(), &pool.plan().check);
             if pool.is_fenced() && !pool.plan().is_mirror {
                 let reason = format!(
@@ -201,7 +200,8 @@ impl ActiveBackends {
 }
 
 fn views(snapshot: &Snapshot, marks: &WriterMarks) -> BTreeMap<String, PoolView> {
-    active_standby_pools(snapshot)
+    snapshot
+        .active_standby_pools()
         .map(|pool| (pool.plan().rule.to_string(), pool.marked_view(marks)))
         .collect()
 }

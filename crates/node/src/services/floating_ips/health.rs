@@ -12,7 +12,6 @@ use super::backends::BackendMonitor;
 use super::served_pools;
 use super::service::FloatingIpService;
 use crate::lifecycle::upgrade::OldProcesses;
-use crate::overrides::choices::active_standby_pools;
 use crate::services::maintenance::Maintenance;
 use crate::services::readiness::Readiness;
 use crate::state::NodeHandles;
@@ -67,7 +66,7 @@ pub(super) async fn monitor_health(monitor: Weak<FloatingIpMonitor>) {
             let snapshot = monitor.node.config.snapshot();
             let mut pools = backends.update(time::now(), &snapshot, &addresses);
             let lacks_active_backend =
-                active_standby_pools(&snapshot).any(|pool| !pool.has_available_backend());
+                snapshot.active_standby_pools().any(|pool| !pool.has_available_backend());
             if lacks_active_backend && !monitor.readiness.may_yield() {
                 // The outages still count against this node as a standby.
                 pools.values_mut().for_each(|pools| pools.confirmed = 0);

@@ -31,7 +31,6 @@ pub(crate) use self::service::SurveyService;
 use super::credentials::CredentialStore;
 use super::maintenance::Maintenance;
 use crate::change::shared_config::SharedConfig;
-use crate::overrides::choices::active_standby_pools;
 use crate::state::NodeHandles;
 
 const LOG_TARGET: &str = "tidegate::node::readiness";
@@ -100,7 +99,7 @@ impl Readiness {
     /// with an `active_standby` pool yields only if no working pool is lost by that.
     pub(crate) fn may_yield(&self) -> bool {
         let snapshot = self.node.config.snapshot();
-        active_standby_pools(&snapshot).next().is_none()
+        snapshot.active_standby_pools().next().is_none()
             || self.has_replacement.load(Relaxed)
             || !snapshot.pools().any(|pool| pool.has_available_backend())
     }
