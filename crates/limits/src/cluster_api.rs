@@ -69,6 +69,8 @@ pub struct SeenUsage {
     pub total: u32,
     /// The last admissions in `total` that the node's share of the rate has not refilled.
     pub recent: u32,
+    /// The last admissions in `total` that no level from an owner has included.
+    pub unacked: u32,
 }
 
 /// Supplies this node's usage reports to the cluster.

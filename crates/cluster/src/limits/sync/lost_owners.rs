@@ -29,8 +29,9 @@ struct Series {
 }
 
 impl Series {
+    /// A member that leaves gracefully hands its keys over, so only a failure continues a series.
     fn has_ended(&self, now: Instant) -> bool {
-        now >= self.last_removal + SERIES_GAP
+        self.failed.is_empty() || now >= self.last_removal + SERIES_GAP
     }
 }
 
@@ -52,7 +53,7 @@ impl LostOwners {
         }
     }
 
-    /// Whether this node was the owner or the backup of a key before any recent removal of members.
+    /// Whether this node was the owner or the backup of a key before any recent failures.
     pub(super) fn has_full_copy(
         &self,
         tables: &OwnerTables,
@@ -76,10 +77,13 @@ impl LostOwners {
         let Some(series) = &mut self.0 else { return };
         let members = series.owners.members().iter().copied();
         let failed: BTreeSet<Actor> = members.filter(|member| failed.contains(member)).collect();
-        if failed.len() < 2 || failed.is_subset(&series.failed) {
+        if failed.is_subset(&series.failed) {
             return;
         }
         let handled = std::mem::replace(&mut series.failed, failed);
+        if series.failed.len() < 2 {
+            return;
+        }
         let are_lost = |owners: KeyOwners, lost: &BTreeSet<Actor>| {
             owners.iter().all(|owner| lost.contains(&owner))
         };

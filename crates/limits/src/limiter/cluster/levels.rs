@@ -105,6 +105,7 @@ impl Limiter {
             used: meter.tokens_used(slot.used, now),
             total: report.total as u32,
             recent: report.recent.min(report.tenure),
+            unacked: reports.unacked(slot),
         })
     }
 

@@ -134,7 +134,7 @@ impl Owner {
             cx.tables.merge_seen_usage(now, key, cx.levels);
         }
         let used = used - f64::from(self.reservations.reserved(key, None));
-        cx.tables.raise_usage(now, key.0, &KeyCopy { key: key.1, used, totals: Vec::new() });
+        cx.tables.raise_usage(now, key.0, KeyCopy { key: key.1, used, totals: Vec::new() });
     }
 
     /// Whether `claim` reports admissions to the key's owner that it has not reserved for `node`.

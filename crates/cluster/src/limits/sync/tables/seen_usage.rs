@@ -36,21 +36,23 @@ impl OwnerTables {
         key: LimitedKey,
         levels: &dyn LevelSink,
     ) {
-        let Some(SeenUsage { used, total, recent }) = levels.seen_usage(now, key) else { return };
+        let Some(seen) = levels.seen_usage(now, key) else { return };
+        let SeenUsage { used, total, recent, unacked } = seen;
         let Some(meter) = self.ensure_table(now, key.0, None, levels) else { return };
         let Some(reporter) = self.reporter(now, self.local) else { return };
         // The lost owner has attributed a bucket's refill differently than `recent` does. A merge
-        // with its copy would add the difference, so only admissions beyond a known total count.
+        // with its copy would add the difference, so only the admissions count that are beyond a
+        // known total, or else unacknowledged.
         let share = match self.get(key.0) {
             Some(table) if meter.refills() => {
-                let report = CounterReport { total, tenure: recent, recent: 0 };
+                let report = CounterReport { total, tenure: recent, recent: unacked };
                 table.keys.unseen_tokens(key.1, reporter, report)
             }
             _ => recent,
         };
         // With the total, a later report of the same admissions debits nothing.
         let totals = Vec::from_iter((recent > 0).then_some((reporter, total, f64::from(share))));
-        self.raise_usage(now, key.0, &KeyCopy { key: key.1, used, totals });
+        self.raise_usage(now, key.0, KeyCopy { key: key.1, used, totals });
     }
 
     /// Merges `copy`, which comes from a local table, and forwards the key if its usage has grown.
@@ -58,11 +60,16 @@ impl OwnerTables {
         &mut self,
         now: Instant,
         limit: LimitId,
-        copy: &KeyCopy,
+        mut copy: KeyCopy,
     ) {
         let Some(meter) = self.get(limit).map(|table| table.meter) else { return };
+        // Levels travel as 32-bit floats, and their rounding must not become usage. The admissions
+        // that a node has counted itself are exact.
+        let counted: f64 = copy.totals.iter().map(|(.., share)| share).sum();
+        let rounding = meter.burst() * f64::from(f32::EPSILON);
+        copy.used = (copy.used - rounding).max(counted.min(copy.used));
         let has_usage = copy.used > 0.0 && copy.used.is_finite();
-        if has_usage && self.merge_copy(now, (limit, &meter), copy, &NoCluster) {
+        if has_usage && self.merge_copy(now, (limit, &meter), &copy, &NoCluster) {
             self.forward_to_owners((limit, copy.key), None);
         }
     }

@@ -55,7 +55,7 @@ fn assert_counted_once(harness: &mut Harness) {
 #[test]
 fn both_sides_continue_from_the_earlier_usage_and_count_it_once() {
     for (nodes, minority) in cases([(5, 2), (4, 1), (3, 1)]) {
-        for limit in cases(quotas()) {
+        for limit in quotas() {
             let mut harness = settled(LAN, nodes, vec![limit]);
             assert_eq!(send(&mut harness, &[0], 10), 10.0);
             wait(&mut harness, SECOND);
@@ -163,6 +163,20 @@ fn seen_levels_and_outdated_copies_count_nothing_twice() {
             assert_counted_once(&mut harness);
         }
     }
+}
+
+/// The levels of this quota are rounded to multiples of 64 tokens.
+#[test]
+fn rounded_level_of_a_large_quota_adds_no_usage() {
+    let mut limit = daily_window(1_000_000_000);
+    limit.sharing.consistency = Consistency::Strict;
+    let mut harness = settled(LAN, 3, vec![limit]);
+    send(&mut harness, &[0], 40);
+    wait(&mut harness, SECOND);
+    harness.fabric.partition(&[0], &[1, 2]);
+    send(&mut harness, &[0], 2);
+    heal(&mut harness);
+    assert_counted_once(&mut harness);
 }
 
 /// The requests fail only after their tokens have reached the spare copies.
