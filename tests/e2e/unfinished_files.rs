@@ -127,3 +127,17 @@ fn configuration_that_stays_open_is_loaded_only_on_request() {
     assert_eq!(fixture.get("/a"), (200, "second".to_owned()));
     assert!(!fixture.node.api_view("status").to_string().contains("open for writing"));
 }
+
+#[test]
+#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+fn signal_from_log_rotation_does_not_load_an_open_file() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
+    let fixture = Fixture::start();
+    let mut writer = File::create(fixture.list("a")).unwrap();
+    writer.write_all(b"192.0.2.0/24\n").unwrap();
+    fixture.node.signal(libc::SIGHUP);
+    fixture.node.wait_for_log("SIGHUP");
+    fixture.wait_problem("/a");
+    drop(writer);
+    fixture.wait_status("/a", 403);
+}

@@ -86,7 +86,7 @@ impl Node {
             // Loading a large configuration takes more memory than running it.
             release_free_memory();
             let event = tokio::select! {
-                name = reload_signals.recv() => RunEvent::Reload(Trigger::Requested, name),
+                name = reload_signals.recv() => RunEvent::Reload(Trigger::Automatic, name),
                 () = requests.reload_requested() => RunEvent::Reload(Trigger::Requested, "`tidegate reload`"),
                 () = wait_for_change(&mut config.watcher, ticks) => RunEvent::Reload(Trigger::Automatic, "the file changed"),
                 () = preflight.awaited_services_ready() => {
@@ -104,8 +104,8 @@ impl Node {
                 () = wait_until(self.next_reread()) => RunEvent::FilesChanged,
             };
             match event {
-                RunEvent::Reload(..) if config.watcher.is_none() => tokio::select! {
-                    () = self.changes.reloader.reload_without_file() => {}
+                RunEvent::Reload(trigger, _) if config.watcher.is_none() => tokio::select! {
+                    () = self.changes.reloader.reload_without_file(trigger) => {}
                     name = stop_signals.recv() => break tracing::info!(target: LOG_TARGET, why = name, "stop"),
                 },
                 RunEvent::Reload(trigger, why) => {

@@ -274,9 +274,9 @@ impl Reloader {
 
     /// Handles a reload signal when the configuration came from a pipe. Keys and certificates can
     /// still be reloaded.
-    pub(crate) async fn reload_without_file(&self) {
+    pub(crate) async fn reload_without_file(&self, trigger: Trigger) {
         tracing::info!(target: LOG_TARGET, "{PIPE_RELOAD_ERROR}; reloading only keys and certificates");
-        self.files.refresh_files(Trigger::Requested).await;
+        self.files.refresh_files(trigger).await;
     }
 
     /// Fingerprints of the files referenced by a rejected configuration. A change in one of them

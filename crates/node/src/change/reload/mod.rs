@@ -15,9 +15,10 @@ pub(crate) const PIPE_RELOAD_ERROR: &str =
 /// The cause of a reload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Trigger {
-    /// A signal or a command, which loads the files as they are.
+    /// A command, which loads the files as they are.
     Requested,
-    /// The node itself, which must not load a file that is being written.
+    /// The node itself or a signal, neither of which may load a file that is being written. Log
+    /// rotation sends signals at any time.
     Automatic,
 }
 
