@@ -18,7 +18,7 @@ const LOCAL_FILE_SYSTEMS: [u32; 7] =
 /// Returns `None` if the file system is not local, or if this process neither owns the file nor has
 /// `CAP_LEASE`.
 pub fn has_writer(file: &File) -> Option<bool> {
-    if !LOCAL_FILE_SYSTEMS.contains(&(rustix::fs::fstatfs(file).ok()?.f_type as u32)) {
+    if !is_local(file) {
         return None;
     }
     // A writer that opens the file during the lease causes a signal. The default is SIGIO, which would
@@ -32,6 +32,11 @@ pub fn has_writer(file: &File) -> Option<bool> {
         }
         Err(error) => (error.kind() == io::ErrorKind::WouldBlock).then_some(true),
     }
+}
+
+/// Whether `file` is on a file system whose writers all run on this kernel.
+pub fn is_local(file: &File) -> bool {
+    rustix::fs::fstatfs(file).is_ok_and(|info| LOCAL_FILE_SYSTEMS.contains(&(info.f_type as u32)))
 }
 
 fn fcntl(file: &File, command: libc::c_int, argument: libc::c_int) -> io::Result<()> {

@@ -16,6 +16,8 @@ pub(super) struct Evidence {
     pub(super) unchanged_for: Duration,
     /// The kernel's exact response, if this process may query it.
     pub(super) has_writer: Option<bool>,
+    /// Whether the file system is local, so that every writer causes a close event.
+    pub(super) is_local: bool,
     pub(super) last_step: Option<Step>,
     /// Whether a reader or writer seems to have the file open.
     pub(super) is_open: bool,
@@ -43,10 +45,16 @@ impl Evidence {
         let is_doubtful = match (self.last_step, self.has_writer) {
             // A rename publishes the content, even if the writer keeps its descriptor.
             (Some(Step::Renamed), _) | (_, Some(false)) => false,
-            (_, Some(true)) | (Some(Step::Modified), None) => return Some(Delay::OpenWriter),
-            (Some(Step::Created), None) if self.is_empty => return Some(Delay::OpenWriter),
+            (_, Some(true)) => return Some(Delay::OpenWriter),
             // A file that has content without a write is a link, for which no close follows.
-            (Some(Step::Created), None) => false,
+            (Some(Step::Created), None) if !self.is_empty => false,
+            (Some(Step::Created | Step::Modified), None) => {
+                if self.is_local || self.is_open {
+                    return Some(Delay::OpenWriter);
+                }
+                // Docker Desktop forwards the host's writes to a shared folder, but not its closes.
+                true
+            }
             // The next command of a script may have opened the file to append to it.
             (Some(Step::Closed), None) => self.is_open,
             (None, None) => match self.change {

@@ -9,12 +9,13 @@ mod evidence;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tidegate_base::common::file::open;
-use tidegate_net::system::file_lease::has_writer;
+use tidegate_net::system::file_lease::{has_writer, is_local};
 
 use self::events::Source;
 pub use self::events::WriteEvents;
@@ -199,7 +200,9 @@ impl State {
             return None;
         }
         self.track(path);
-        let has_writer = self.query_writer(path);
+        // The file is closed again before the events are read, so that it does not count as open.
+        let (has_writer, is_local) =
+            open(path).map_or((None, true), |file| (self.query_writer(&file), is_local(&file)));
         // The events are read last, so that they cover every write up to `current`.
         self.events.read();
         let file = self.files.get_mut(path)?;
@@ -214,6 +217,7 @@ impl State {
             is_empty: current.size == 0,
             unchanged_for: now.saturating_duration_since(seen_at),
             has_writer,
+            is_local,
             last_step: self.events.last_step(&file.sources),
             is_open: self.events.is_open(&file.sources),
         };
@@ -225,12 +229,12 @@ impl State {
         delay
     }
 
-    fn query_writer(&self, path: &Path) -> Option<bool> {
+    fn query_writer(&self, file: &File) -> Option<bool> {
         #[cfg(test)]
         if self.lacks_leases {
             return None;
         }
-        has_writer(&open(path).ok()?)
+        has_writer(file)
     }
 }
 

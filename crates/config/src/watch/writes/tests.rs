@@ -4,6 +4,7 @@ use std::os::unix::fs::{PermissionsExt as _, symlink};
 
 use tidegate_base::common::time;
 
+use super::events::Step;
 use super::evidence::QUIET_PERIOD;
 use super::*;
 
@@ -164,6 +165,24 @@ fn unobserved_write_waits_for_the_quiet_period() {
         }
     }
     assert!(fixture.is_loadable("conf/keys"));
+}
+
+#[test]
+fn write_to_a_shared_folder_needs_no_close_event() {
+    let recent = Evidence {
+        change: Change::InPlace,
+        is_empty: false,
+        unchanged_for: Duration::ZERO,
+        has_writer: None,
+        is_local: false,
+        last_step: Some(Step::Modified),
+        is_open: false,
+    };
+    let quiet = Evidence { unchanged_for: QUIET_PERIOD, ..recent };
+    assert_eq!((recent.delay(), quiet.delay()), (Some(Delay::UnknownWriter), None));
+    for awaited in [Evidence { is_local: true, ..quiet }, Evidence { is_open: true, ..quiet }] {
+        assert_eq!(awaited.delay(), Some(Delay::OpenWriter));
+    }
 }
 
 #[test]
