@@ -198,6 +198,50 @@ fn slow_writer_drops_lines_instead_of_blocking() {
     drop(log);
 }
 
+/// Logs `count` lines to the outputs that `open` returns, reopens the log once, and closes it. Returns
+/// the number of dropped lines.
+fn count_dropped(count: usize, open: impl Fn() -> io::Result<File> + Send + 'static) -> usize {
+    let plan = AccessLogPlan { output: AccessLogOutput::Stdout, format: AccessLogFormat::Text };
+    let queue = Arc::new(LogQueue::default());
+    let writer = Writer::for_file(&queue, plan.format, open).unwrap();
+    let log =
+        AccessLog { options: Arc::default(), plan, queue: queue.clone(), writer: Mutex::new(None) };
+    for _ in 0..count {
+        log.push(sample_record(Reason::Ok, None));
+    }
+    log.reopen();
+    drop(log);
+    writer.thread.join().unwrap();
+    queue.dropped.load(Relaxed) as usize
+}
+
+#[test]
+fn lines_are_either_written_or_counted_if_the_output_accepts_part_of_a_batch() {
+    let (read, write) = std::os::unix::net::UnixStream::pair().unwrap();
+    write.set_nonblocking(true).unwrap();
+    let dropped = count_dropped(MAX_QUEUED, move || duplicate(&write));
+    let written = io::read_to_string(read).unwrap().matches('\n').count();
+    assert!(written > 0 && dropped > 0, "{written} written, {dropped} dropped");
+    assert_eq!(written + dropped, MAX_QUEUED);
+}
+
+#[test]
+fn lines_are_either_written_or_counted_if_the_queue_overflows_during_a_failure() {
+    const PUSHED: usize = 3 * MAX_QUEUED;
+    for recovers in [true, false] {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let (path, opens) = (file.path().to_owned(), AtomicU64::new(0));
+        // Like a full disk, a read-only descriptor fails every write to a regular file.
+        let dropped = count_dropped(PUSHED, move || {
+            let is_writable = recovers && opens.fetch_add(1, Relaxed) > 0;
+            File::options().read(true).append(is_writable).open(&path)
+        });
+        let written = fs::read_to_string(file.path()).unwrap().lines().count();
+        assert!(dropped >= MAX_QUEUED && (written > 0) == recovers, "{written}, {dropped}");
+        assert_eq!(written + dropped, PUSHED);
+    }
+}
+
 #[test]
 fn unread_fifo_does_not_block_open_or_close() {
     let dir = tempfile::tempdir().unwrap();
