@@ -29,6 +29,9 @@ pub struct Response {
     /// Whether the peer is a new node that is still waiting for the cluster's entries.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_partial: bool,
+    /// The seeds for which such a node is waiting.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub awaited_seeds: Vec<String>,
     entries: Vec<Entry>,
 }
 

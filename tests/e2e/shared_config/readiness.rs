@@ -7,6 +7,7 @@ use crate::harness::acquire_permit;
 
 const WAITING: &str = "no rules: waiting for a response from 10.0.0.1:9090;";
 const SILENT: &str = "no response from 10.0.0.1:9090, so the change could start a second cluster";
+const INDIRECT: &str = "response from 10.0.0.1:9090 (a seed of 10.0.0.2:9090)";
 
 /// Adds lb2 and lb3, which reach only each other, and waits until they have elected voters.
 fn start_isolated_pair(site: &mut Site) {
@@ -53,8 +54,11 @@ fn removing_the_silent_seed_ends_the_wait_for_good() {
     let [_, lb2, lb3] = &mut site.nodes[..] else { unreachable!() };
     lb3.edit_config("10.0.0.1:9090, ", "");
     lb3.run("reload").expect(true, &[]);
-    lb3.wait_for(|status| status["ready"] == true);
+    lb3.wait_for_output("health", INDIRECT);
     lb2.run("health").expect(false, &[WAITING]);
+    lb2.edit_config("10.0.0.1:9090", "10.0.0.3:9090");
+    lb2.run("reload").expect(true, &[]);
+    lb3.wait_for(|status| status["ready"] == true);
 
     lb2.kill();
     lb3.kill();
@@ -108,11 +112,25 @@ fn new_nodes_with_a_majority_start_no_second_cluster() {
     site.wait_for_voters(&[1, 2]);
     site.nodes[1].run("apply green.yaml").expect(false, &[SILENT]);
     site.nodes[1].run("api-keys add acme --store customers").expect(false, &[SILENT]);
-    // The only seed of lb3 has responded, so lb2 has to object.
-    site.nodes[2].run("apply green.yaml").expect(false, &["waiting for its seeds (10.0.0.1:9090)"]);
+    // The only seed of lb3 has responded, but is waiting itself.
+    site.nodes[2].run("apply green.yaml").expect(false, &[INDIRECT]);
+    site.nodes[2].run("health").expect(false, &[INDIRECT]);
 
     site.set_connected(0, true);
     site.wait_for_revision(1, "blue");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn waiting_node_objects_to_the_first_apply_of_a_peer() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let mut site = Site::start(0);
+    site.add_configured_host();
+    site.add_configured_host().edit_config("\"10.0.0.1:9090\"", "10.0.0.1:9090, 10.0.0.3:9090");
+    site.add_configured_host().edit_config("\"10.0.0.1:9090\"", "");
+    site.nodes[1..].iter_mut().for_each(Member::start);
+    site.wait_for_voters(&[1, 2]);
+    site.nodes[2].run("apply green.yaml").expect(false, &["waiting for its seeds (10.0.0.1:9090)"]);
 }
 
 #[test]

@@ -64,7 +64,15 @@ impl Replicator {
     ) -> Result<(Response, Bytes), Objection> {
         let done = |warnings| (Response::Done { warnings }, Bytes::new());
         match request {
-            Request::Status => return Ok((Response::Status(self.local_status()?), Bytes::new())),
+            Request::Status => {
+                // Read before the status, so that it includes a revision that has ended the wait.
+                let awaited = self.readiness.gate.awaited_seeds();
+                let mut payload = Vec::new();
+                if !awaited.is_empty() {
+                    payload = serde_json::to_vec(&awaited).unwrap_or_default();
+                }
+                return Ok((Response::Status(self.local_status()?), Bytes::from(payload)));
+            }
             Request::History => {
                 let history = self.shared.replica.lock().history().cloned();
                 let history =

@@ -174,9 +174,11 @@ impl CredentialService {
         let is_push = matches!(request, Request::Push(_));
         // Read before the heads, so that they include the entries that confirmed this node.
         let (confirmation, is_partial) = (self.confirmation(), self.is_partial());
+        let awaited_seeds = self.join_gate.awaited_seeds();
         let mut response = self.store.with_replica(|replica| request.respond(replica)).await?;
         response.confirmation = confirmation;
         response.is_partial = is_partial;
+        response.awaited_seeds = awaited_seeds;
         if is_push {
             if confirmation.confirmed {
                 self.store.mark_filled();

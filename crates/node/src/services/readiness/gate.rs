@@ -25,6 +25,8 @@ const FIRST_RESULT_TIMEOUT: Duration = Duration::from_secs(10);
 /// A seed that has just started is queried again within this time.
 const SILENT_SEED_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Keeps the responses small while a large cluster starts.
+const MAX_REPORTED_SEEDS: usize = 16;
 
 pub(crate) struct JoinGate {
     pub(super) node: Arc<NodeHandles>,
@@ -72,6 +74,22 @@ impl JoinGate {
         let obstacle = self.machine.lock().wait_obstacle(&facts)?;
         let is_open = matches!(obstacle, Obstacle::Wait(_, Finding::Pending | Finding::Empty));
         (!is_open).then(|| obstacle.to_string())
+    }
+
+    /// The seeds for which this node is waiting. It reports them to the new nodes that query it, for
+    /// which its lack of state would otherwise mean that the cluster is new.
+    pub(crate) fn awaited_seeds(&self) -> Vec<String> {
+        if !self.node.phase.is_awaiting_state() {
+            return Vec::new();
+        }
+        let Some(need) = self.need() else { return Vec::new() };
+        let resolved = self.machine.lock().reports.awaited_seeds(need);
+        let mut seeds = resolved.unwrap_or_else(|| {
+            let plan = self.node.config.plan();
+            plan.cluster.iter().flat_map(|plan| &plan.peers).map(ToString::to_string).collect()
+        });
+        seeds.truncate(MAX_REPORTED_SEEDS);
+        seeds
     }
 
     /// Delays a first change until the seeds have had time to respond. A script can make that change

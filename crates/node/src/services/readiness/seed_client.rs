@@ -49,7 +49,8 @@ impl SeedClient {
                 Response::Resolved(subject, self.resolve(&peers).await)
             }
             Request::Query(subject, seed) => {
-                Response::Reported(subject, seed, self.query(subject.need, seed).await)
+                let (report, awaited) = self.query(subject.need, seed).await;
+                Response::Reported(subject, seed, report, awaited)
             }
         }
     }
@@ -70,7 +71,7 @@ impl SeedClient {
         let seeds = reports.unreported_seeds();
         let queries = Vec::from_iter(seeds.iter().map(|seed| self.query(Need::Rules, *seed)));
         let results = join_all(queries).await;
-        for (seed, report) in seeds.into_iter().zip(results) {
+        for (seed, (report, _)) in seeds.into_iter().zip(results) {
             reports.record(seed, report);
         }
         reports.finding(Need::Rules)
@@ -82,12 +83,12 @@ impl SeedClient {
         seeds.others(self.plan.bind, cluster.address().0)
     }
 
-    /// Queries whether `seed` has the state for `need`.
-    async fn query(&self, need: Need, seed: SocketAddr) -> Report {
+    /// Queries whether `seed` has the state for `need`, and for which seeds it is waiting.
+    async fn query(&self, need: Need, seed: SocketAddr) -> (Report, Vec<String>) {
         let cluster = self.cluster.upgrade();
         let Some((local, members)) = cluster.map(|cluster| (cluster.node_id(), cluster.members()))
         else {
-            return Report::Silent;
+            return (Report::Silent, Vec::new());
         };
         let member = members.iter().find(|peer| peer.state.is_active() && peer.address.0 == seed);
         let address =
@@ -97,17 +98,18 @@ impl SeedClient {
             (Need::Credentials, _, Some(channel)) => {
                 Box::pin(query_credentials(channel, address, local)).await
             }
-            _ => return Report::Silent,
+            _ => return (Report::Silent, Vec::new()),
         };
-        match (result, member) {
-            (Ok(report), _) => report,
+        let report = match (result, member) {
+            (Ok(response), _) => return response,
             (Err(error), _) if error.is_unknown_key() => Report::Rejected,
             // A seed without shared configuration fails the handshake, but so does a busy one.
             (Err(Error::Handshake(_)), Some(member)) if need == Need::Rules => {
                 Box::pin(self.query_support(&member.name)).await
             }
             (Err(_), _) => Report::Silent,
-        }
+        };
+        (report, Vec::new())
     }
 
     /// A member counts as empty if a peer call shows that it does not use shared configuration.
@@ -144,29 +146,31 @@ impl SeedClient {
     }
 }
 
-async fn query_rules(channel: &Channel, seed: SocketAddr) -> Result<Report, Error> {
+async fn query_rules(channel: &Channel, seed: SocketAddr) -> Result<(Report, Vec<String>), Error> {
     use replication::{Request, Response};
     let request = channel.request::<Response>(seed, &Request::Status, &[], RESPONSE_TIMEOUT);
-    Ok(match request.await?.0 {
+    let (response, payload) = request.await?;
+    let report = match response {
         Response::Status(status) if status.head.is_some() => Report::HasState,
         Response::Status(_) => Report::Empty,
         _ => Report::Silent,
-    })
+    };
+    Ok((report, serde_json::from_slice(&payload).unwrap_or_default()))
 }
 
 async fn query_credentials(
     channel: &Channel,
     seed: SocketAddr,
     local: NodeId,
-) -> Result<Report, Error> {
+) -> Result<(Report, Vec<String>), Error> {
     use tidegate_credentials::{Request, Response};
     let pull = serde_json::to_vec(&Request::Pull(Heads::default())).unwrap_or_default();
     let ((), payload) = channel.request::<()>(seed, &local, &pull, RESPONSE_TIMEOUT).await?;
     Ok(match serde_json::from_slice::<Result<Response, String>>(&payload) {
-        Ok(Ok(response)) if response.heads.count() > 0 => Report::HasState,
-        Ok(Ok(_)) => Report::Empty,
-        Ok(Err(error)) if error.starts_with(MISSING_SETTING) => Report::Empty,
-        Ok(Err(_)) | Err(_) => Report::Silent,
+        Ok(Ok(response)) if response.heads.count() > 0 => (Report::HasState, Vec::new()),
+        Ok(Ok(response)) => (Report::Empty, response.awaited_seeds),
+        Ok(Err(error)) if error.starts_with(MISSING_SETTING) => (Report::Empty, Vec::new()),
+        Ok(Err(_)) | Err(_) => (Report::Silent, Vec::new()),
     })
 }
 

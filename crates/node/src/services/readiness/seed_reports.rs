@@ -18,6 +18,8 @@ pub(super) enum Report {
     Silent,
     /// The seed is running, but rejects this node's gossip key or label.
     Rejected,
+    /// The seed has no state, but is itself waiting for a seed that this node does not list.
+    Waiting,
     Empty,
     HasState,
 }
@@ -41,6 +43,8 @@ pub(super) struct SeedReports {
     need: Option<Need>,
     reports: BTreeMap<SocketAddr, Report>,
     unresolved: Vec<String>,
+    /// The seeds behind each [`Report::Waiting`].
+    indirect_seeds: BTreeMap<SocketAddr, Vec<String>>,
 }
 
 impl SeedReports {
@@ -60,20 +64,59 @@ impl SeedReports {
             self.reports.entry(seed).or_insert(Report::Silent);
         }
         self.reports.retain(|seed, _| !is_forgotten(*seed));
+        self.indirect_seeds.retain(|seed, _| self.reports.contains_key(seed));
         self.unresolved = seeds.unresolved;
     }
 
-    /// Records a report. A seed cannot withdraw a report on its state, but a rejection lasts only
-    /// until the next query.
+    /// Records the response of a seed that is waiting for the `awaited` seeds. These do not count
+    /// if this node, which is at `local`, can query them itself.
+    pub(super) fn record_response(
+        &mut self,
+        seed: SocketAddr,
+        report: Report,
+        mut awaited: Vec<String>,
+        local: SocketAddr,
+    ) {
+        let is_listed =
+            |address: SocketAddr| address == local || self.reports.contains_key(&address);
+        awaited.retain(|name| !name.parse::<SocketAddr>().is_ok_and(is_listed));
+        if report == Report::Empty && !awaited.is_empty() {
+            self.indirect_seeds.insert(seed, awaited);
+            self.record(seed, Report::Waiting);
+        } else {
+            self.record(seed, report);
+        }
+    }
+
+    /// Records a report. A seed cannot withdraw a report on its state, but any other report lasts
+    /// only until the next query.
     pub(super) fn record(&mut self, seed: SocketAddr, report: Report) {
         if let Some(known) = self.reports.get_mut(&seed) {
-            *known = if *known == Report::Rejected { report } else { report.max(*known) };
+            *known = if *known < Report::Empty { report } else { report.max(*known) };
         }
     }
 
     /// The seeds that have not reported on their state.
     pub(super) fn unreported_seeds(&self) -> Vec<SocketAddr> {
-        [self.seeds_with(Report::Silent), self.seeds_with(Report::Rejected)].concat()
+        [Report::Silent, Report::Rejected, Report::Waiting]
+            .map(|report| self.seeds_with(report))
+            .concat()
+    }
+
+    /// The seeds that have or may have the state for `need`, or `None` if they are not resolved yet.
+    /// Waiting seeds are omitted, because two new nodes would otherwise wait for each other forever.
+    pub(super) fn awaited_seeds(&self, need: Need) -> Option<Vec<String>> {
+        (self.need == Some(need))
+            .then(|| [self.names_with(Report::HasState), self.silent_seeds()].concat())
+    }
+
+    fn silent_seeds(&self) -> Vec<String> {
+        [
+            self.names_with(Report::Silent),
+            self.names_with(Report::Rejected),
+            self.unresolved.clone(),
+        ]
+        .concat()
     }
 
     pub(super) fn names_with(&self, report: Report) -> Vec<String> {
@@ -93,8 +136,11 @@ impl SeedReports {
         if !holders.is_empty() {
             return Finding::HasState(holders);
         }
-        let mut silent = Vec::from_iter(self.unreported_seeds().iter().map(ToString::to_string));
-        silent.extend(self.unresolved.iter().cloned());
+        let mut silent = self.silent_seeds();
+        for seed in self.seeds_with(Report::Waiting) {
+            let names = self.indirect_seeds.get(&seed).into_iter().flatten();
+            silent.extend(names.map(|name| format!("{name} (a seed of {seed})")));
+        }
         if silent.is_empty() { Finding::Empty } else { Finding::Silent(silent) }
     }
 }
@@ -146,6 +192,31 @@ mod tests {
         assert_eq!(reports.finding(Need::Rules), Finding::Silent(names));
         reports.record(address(1), Report::Silent);
         assert!(reports.names_with(Report::Rejected).is_empty());
+    }
+
+    #[test]
+    fn waiting_seed_is_not_empty_until_its_own_seeds_have_responded() {
+        let mut reports = reports(&[1]);
+        reports.record_response(
+            address(1),
+            Report::Empty,
+            vec![address(2).to_string()],
+            address(9),
+        );
+        let silent = vec!["10.0.0.2:9090 (a seed of 10.0.0.1:9090)".to_owned()];
+        assert_eq!(reports.finding(Need::Rules), Finding::Silent(silent));
+        assert_eq!(reports.unreported_seeds(), [address(1)]);
+        assert_eq!(reports.awaited_seeds(Need::Rules), Some(Vec::new()));
+        reports.record_response(address(1), Report::Empty, Vec::new(), address(9));
+        assert_eq!(reports.finding(Need::Rules), Finding::Empty);
+    }
+
+    #[test]
+    fn seed_that_waits_only_for_listed_nodes_is_empty() {
+        let mut reports = reports(&[1, 2]);
+        let awaited = vec![address(2).to_string(), address(9).to_string()];
+        reports.record_response(address(1), Report::Empty, awaited, address(9));
+        assert_eq!(reports.unreported_seeds(), [address(2)]);
     }
 
     #[test]

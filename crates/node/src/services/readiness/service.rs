@@ -97,6 +97,7 @@ impl SurveyService {
         let is_forgotten = |seed: SocketAddr| self.attendance.is_forgotten(seed);
         let view = ClusterView {
             peers: plan.cluster.as_ref().map(|plan| plan.peers.as_slice()).unwrap_or_default(),
+            address: cluster.address().0,
             members: &members,
             slowdown: cluster.slowdown(),
             undecryptable_datagrams: count_undecryptable(cluster),

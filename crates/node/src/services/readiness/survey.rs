@@ -38,6 +38,8 @@ pub(super) struct Survey {
 pub(super) struct ClusterView<'a> {
     /// `cluster.peers` after the latest reload.
     pub(super) peers: &'a [Endpoint],
+    /// This node's advertised gossip address.
+    pub(super) address: SocketAddr,
     /// Starts with this node.
     pub(super) members: &'a [MemberView],
     pub(super) slowdown: u32,
@@ -59,7 +61,8 @@ pub(super) enum Request {
 pub(super) enum Response {
     Tested(Vec<(SocketAddr, Authentication)>),
     Resolved(Subject, SeedList),
-    Reported(Subject, SocketAddr, Report),
+    /// A seed's report, and the seeds for which that seed is waiting.
+    Reported(Subject, SocketAddr, Report, Vec<String>),
 }
 
 /// Ties a response to its [`Rounds`], so that a late response is ignored.
@@ -116,11 +119,11 @@ impl Survey {
                 machine.reports.set_seeds(subject.need, seeds, view.is_forgotten);
                 requests = rounds.query(machine.reports.unreported_seeds(), view.members, rng);
             }
-            (Some(Response::Reported(subject, seed, report)), Some(rounds))
+            (Some(Response::Reported(subject, seed, report, awaited)), Some(rounds))
                 if subject == rounds.subject =>
             {
                 rounds.in_flight.remove(&seed);
-                machine.reports.record(seed, report);
+                machine.reports.record_response(seed, report, awaited, view.address);
             }
             _ => {}
         }

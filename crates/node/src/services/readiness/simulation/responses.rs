@@ -37,9 +37,14 @@ impl World {
                     Need::Credentials if peer.disk.has_api_keys => Report::HasState,
                     _ => Report::Empty,
                 };
-                Response::Reported(subject, seed, report)
+                let awaited = if report == Report::Empty { self.awaited_seeds(peer) } else { None };
+                Response::Reported(subject, seed, report, awaited.unwrap_or_default())
             }
         }
+    }
+
+    fn awaited_seeds(&self, host: &Host) -> Option<Vec<String>> {
+        host.process().machine.reports.awaited_seeds(host.facts(self.clock.now).need?)
     }
 
     fn test(&self, index: usize, peer: SocketAddr) -> Authentication {

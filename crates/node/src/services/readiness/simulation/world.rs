@@ -238,6 +238,7 @@ impl World {
         let process = host.process_mut();
         let view = ClusterView {
             peers: &[],
+            address: address(index),
             members: &members,
             slowdown: 1,
             undecryptable_datagrams: process.undecryptable,
