@@ -160,6 +160,20 @@ fn nodes_with_rules_in_their_files_need_every_seed_for_a_first_apply() {
 
 #[test]
 #[ignore = "needs root"]
+fn seed_name_without_an_address_prevents_a_first_apply() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let mut site = Site::start(0);
+    let node = site.add_configured_host();
+    node.edit_config("peers: []", "peers: [\"lb2.invalid:9090\"]");
+    node.edit_config("shared_config: true\n", &format!("shared_config: true\n{}", rules(81, "")));
+    node.start();
+    node.wait_for(|status| status["ready"] == true);
+    node.run("apply green.yaml").expect(false, &["no response from lb2.invalid:9090"]);
+    node.run("apply green.yaml --force").expect(true, &["revision 1"]);
+}
+
+#[test]
+#[ignore = "needs root"]
 fn node_rejects_a_first_apply_if_a_seed_has_rules_or_rejects_its_key() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = Site::start(1);

@@ -54,9 +54,10 @@ impl Seeds {
         self.entries().flat_map(|(_, addresses)| addresses).collect()
     }
 
-    /// Whether every entry has an address.
-    pub(crate) fn is_complete(&self) -> bool {
-        self.0.iter().all(|(_, lookup)| lookup.is_ok())
+    /// The entries whose lookup has failed, or whose name does not exist.
+    pub(crate) fn missing_names(&self) -> Vec<String> {
+        let missing = self.0.iter().filter(|(_, lookup)| lookup.is_err());
+        missing.map(|(peer, _)| peer.to_string()).collect()
     }
 
     /// The seeds that a node with the gossip addresses `bind` and `advertised` can reach.

@@ -145,7 +145,7 @@ impl JoinMachine {
         let change = if facts.is_waiting {
             FirstChange::after(&finding)
         } else if finding == Finding::Empty && !facts.is_confirmed(lacking) {
-            // The seeds are names that do not exist, or the wait has ended without members.
+            // The seed names list only this node, or the wait has ended without members.
             FirstChange::Accepted("no peer has confirmed that the cluster is new".to_owned())
         } else {
             FirstChange::Ordinary

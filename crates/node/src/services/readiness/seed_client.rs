@@ -46,7 +46,8 @@ impl SeedClient {
             }
             Request::Test(peers) => Response::Tested(self.test_keys(peers).await),
             Request::Resolve(subject, peers) => {
-                Response::Resolved(subject, self.resolve(&peers).await)
+                let seeds = Seeds::resolve(&self.resolver, &peers, LOOKUP_TIMEOUT).await;
+                Response::Resolved(subject, self.other_seeds(&seeds))
             }
             Request::Query(subject, seed) => {
                 let (report, awaited) = self.query(subject.need, seed).await;
@@ -55,19 +56,19 @@ impl SeedClient {
         }
     }
 
-    /// Queries once whether the `candidates` that `peers` lists have rules.
+    /// Queries once whether the `candidates` that `peers` lists have rules. A name without an
+    /// address counts as silent, because the name of a stopped container does not exist.
     pub(super) async fn query_rules_among(
         &self,
         peers: &[Endpoint],
         candidates: &[SocketAddr],
     ) -> Finding {
-        if candidates.is_empty() {
-            return Finding::Empty;
-        }
-        let mut addresses = self.resolve(peers).await.addresses;
+        let resolved = Seeds::resolve(&self.resolver, peers, RESPONSE_TIMEOUT).await;
+        let mut addresses = self.other_seeds(&resolved).addresses;
         addresses.retain(|seed| candidates.contains(seed));
         let mut reports = SeedReports::default();
-        reports.set_seeds(Need::Rules, SeedList { addresses, unresolved: Vec::new() }, |_| false);
+        let unresolved = resolved.missing_names();
+        reports.set_seeds(Need::Rules, SeedList { addresses, unresolved }, |_| false);
         let seeds = reports.unreported_seeds();
         let queries = Vec::from_iter(seeds.iter().map(|seed| self.query(Need::Rules, *seed)));
         let results = join_all(queries).await;
@@ -77,8 +78,7 @@ impl SeedClient {
         reports.finding(Need::Rules)
     }
 
-    async fn resolve(&self, peers: &[Endpoint]) -> SeedList {
-        let seeds = Seeds::resolve(&self.resolver, peers, LOOKUP_TIMEOUT).await;
+    fn other_seeds(&self, seeds: &Seeds) -> SeedList {
         let Some(cluster) = self.cluster.upgrade() else { return SeedList::default() };
         seeds.others(self.plan.bind, cluster.address().0)
     }

@@ -212,7 +212,7 @@ impl<'a> Monitor<'a> {
         if self.has_absent_seed() || is_early || self.owner.conflict().is_some() {
             return;
         }
-        if self.seeds().await.is_complete() {
+        if self.seeds().await.missing_names().is_empty() {
             self.owner.ownership.lock().mark_verified();
             if !self.plan.shared_config && !self.evidence().is_restored() {
                 self.owner.quarantine.lift();
