@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidegate_cluster::{CallError, MemberView};
+use tidegate_cluster::{CallError, Cluster, MemberView};
 use tidegate_limits::usage_ids::{Salt, UsageIds};
 use tidegate_limits::{LevelSink as _, LimiterRegistry};
+use tokio::time::{Instant, sleep};
 
 use super::agreement::{self, PeerIds};
 use crate::change::snapshots::SnapshotPublisher;
@@ -17,6 +18,9 @@ const LOG_TARGET: &str = "tidegate::node::usage_ids";
 
 /// Maximum number of peers that a starting node of a large cluster queries.
 const MAX_STARTUP_PEERS: usize = 3;
+/// How long a starting node repeats a query that no peer accepts.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(2);
+const STARTUP_RETRY_DELAY: Duration = Duration::from_millis(25);
 
 /// Makes all nodes count under the same IDs.
 pub(crate) struct UsageIdSync {
@@ -38,6 +42,16 @@ impl UsageIdSync {
         if self.limiters.usage_ids().is_none_or(|ids| ids.lists.is_empty()) {
             return;
         }
+        // A peer rejects calls until it has learned that this node is a member.
+        let deadline = Instant::now() + STARTUP_TIMEOUT;
+        while !self.adopt_from_peers(cluster).await && Instant::now() < deadline {
+            sleep(STARTUP_RETRY_DELAY).await;
+        }
+    }
+
+    /// Returns false if the node has active peers, but has learned the IDs of none.
+    async fn adopt_from_peers(&self, cluster: &Cluster) -> bool {
+        let mut is_done = !cluster.has_active_peer();
         let select = |peers: &mut Vec<&MemberView>| peers.truncate(MAX_STARTUP_PEERS);
         let responses = self.node.peers.call_representatives(&PeerQuery::UsageIds, select).await;
         let mut responses = Vec::from_iter(
@@ -49,8 +63,10 @@ impl UsageIdSync {
         for (name, report) in responses {
             if let Some(peer) = members.iter().find(|member| member.name == name) {
                 self.adopt(peer, &report);
+                is_done |= report.outcome(peer) != Outcome::Failed;
             }
         }
+        is_done
     }
 
     /// The caller holds the `listeners` lock.
@@ -98,11 +114,7 @@ impl Exchange for UsageIdSync {
             responses.pop().map_or(Report::Failed, |response| Report::parse(response.result));
         let _guard = self.snapshots.listeners.lock().await;
         self.adopt(peer, &report);
-        match report {
-            Report::Ids(_) => Outcome::Done,
-            Report::Unsupported if has_metadata(peer) => Outcome::Unsupported,
-            Report::Unsupported | Report::Failed => Outcome::Failed,
-        }
+        report.outcome(peer)
     }
 }
 
@@ -114,6 +126,14 @@ enum Report {
 }
 
 impl Report {
+    fn outcome(&self, peer: &MemberView) -> Outcome {
+        match self {
+            Report::Ids(_) => Outcome::Done,
+            Report::Unsupported if has_metadata(peer) => Outcome::Unsupported,
+            Report::Unsupported | Report::Failed => Outcome::Failed,
+        }
+    }
+
     fn parse(result: Result<Vec<u8>, CallError>) -> Self {
         let bytes = match result {
             Ok(bytes) => bytes,
