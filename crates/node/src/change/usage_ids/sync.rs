@@ -42,7 +42,8 @@ impl UsageIdSync {
         if self.limiters.usage_ids().is_none_or(|ids| ids.lists.is_empty()) {
             return;
         }
-        // A peer rejects calls until it has learned that this node is a member.
+        // A peer rejects calls until it has learned that this node is a member, and the local list
+        // of members lags behind gossip.
         let deadline = Instant::now() + STARTUP_TIMEOUT;
         while !self.adopt_from_peers(cluster).await && Instant::now() < deadline {
             sleep(STARTUP_RETRY_DELAY).await;
@@ -51,7 +52,6 @@ impl UsageIdSync {
 
     /// Returns false if the node has active peers, but has learned the IDs of none.
     async fn adopt_from_peers(&self, cluster: &Cluster) -> bool {
-        let mut is_done = !cluster.has_active_peer();
         let select = |peers: &mut Vec<&MemberView>| peers.truncate(MAX_STARTUP_PEERS);
         let responses = self.node.peers.call_representatives(&PeerQuery::UsageIds, select).await;
         let mut responses = Vec::from_iter(
@@ -59,6 +59,7 @@ impl UsageIdSync {
         );
         // A peer that reports its salt is more reliable than an assumption about an older peer.
         responses.sort_by_key(|(_, report)| !matches!(report, Report::Ids(_)));
+        let mut is_done = responses.is_empty() && !cluster.has_active_peer();
         let members = cluster.members();
         for (name, report) in responses {
             if let Some(peer) = members.iter().find(|member| member.name == name) {
