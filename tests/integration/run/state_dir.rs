@@ -220,6 +220,42 @@ fn damaged_files_are_kept_and_reported_until_they_are_deleted() {
     assert!(becomes_true(TIMEOUT, || !instance.cli("status").contains("damaged")));
 }
 
+#[test]
+fn member_that_was_offline_for_a_week_reports_its_ban_and_keeps_its_active_backend() {
+    let dir = tempfile::tempdir().unwrap();
+    let (instance, state) =
+        (Instance::new(dir.path().join("lb.yaml")), dir.path().join("lb.state"));
+    write(&instance.config, QUOTA, "cluster: { bind_addr: '127.0.0.1:0', insecure: true }");
+    instance.use_and_stop(instance.start());
+    let file = state.join("state.json");
+    let mut saved: serde_json::Value = serde_json::from_slice(&fs::read(&file).unwrap()).unwrap();
+    let saved_ms = saved["saved_ms"].as_u64().unwrap() - 8 * 24 * 3_600_000;
+    saved["saved_ms"] = saved_ms.into();
+    saved["peers"] = serde_json::json!([{ "address": "127.0.0.1:1", "seen_ms": saved_ms }]);
+    saved["acts"]["backends"] = serde_json::json!([{
+        "rule": "db",
+        "backend": "active.invalid:1",
+        "change": { "remove": { "mark": 0 } },
+        "stamp": saved["acts"]["bans"][0]["stamp"],
+    }]);
+    fs::write(&file, saved.to_string()).unwrap();
+    let kept = tidegate_cluster::state::StateDir::peek(&state).unwrap().overrides;
+    assert!(matches!(kept[..], [tidegate_cluster::overrides::OverrideRow::Backend(_)]), "{kept:?}");
+
+    stop(instance.start());
+    let node = instance.start();
+    assert!(!instance.cli("bans").contains(BANNED));
+    let status = instance.cli("status");
+    assert!(status.contains("lb.state/expired-overrides.json"), "{status}");
+
+    // These are the steps of the runbook.
+    stop(node);
+    fs::rename(state.join("expired-overrides.json"), state.join("state.json.recent")).unwrap();
+    let _node = instance.start();
+    assert!(instance.cli("bans").contains(BANNED));
+    assert!(!instance.cli("status").contains("expired-overrides"));
+}
+
 /// Writes a configuration with one rule that has the further `rule_keys`.
 fn write(file: &Path, rule_keys: &str, top_level: &str) {
     let text = format!(

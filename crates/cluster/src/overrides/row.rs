@@ -21,6 +21,18 @@ pub enum OverrideRow {
 }
 
 impl OverrideRow {
+    /// Whether the row stores the active backend of a pool.
+    pub(crate) fn is_choice(&self) -> bool {
+        self.parse().is_some_and(|(key, _)| key.pool_of_choice().is_some())
+    }
+
+    /// Whether the override has neither been lifted nor expired.
+    pub(crate) fn is_in_effect(&self) -> bool {
+        let stamp = self.stamp();
+        let has_expired = stamp.left_ms == Some(0) || stamp.keep_ms == Some(0);
+        !has_expired && self.parse().is_some_and(|(_, value)| value != OverrideValue::Lifted)
+    }
+
     /// Builds the row for a key and value. Returns `None` if the value is invalid for the key.
     pub(super) fn new(
         key: &OverrideKey,

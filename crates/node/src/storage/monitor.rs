@@ -1,10 +1,11 @@
-//! Has lost state files written again, and reports the damaged files that were set aside.
+//! Has lost state files written again, and reports the damaged or expired state that was set aside.
 //!
 //! The report is derived from the directory, so it persists across restarts and upgrades, and ends
-//! when the operator deletes the damaged file.
+//! when the operator deletes the file.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use std::{fs, thread};
@@ -14,7 +15,7 @@ use tidegate_admin::api_types::ProblemKind;
 use tidegate_base::common::time;
 
 use super::changes::{ChangeCursor, SCAN_INTERVAL, StateChanges};
-use super::registry::{Damage, Entry, ITEMS, ROTATED_KEYS, classify};
+use super::registry::{Damage, EXPIRED_OVERRIDES, Entry, ITEMS, ROTATED_KEYS, classify};
 use super::state_file::StateFile;
 use crate::admin::problems::ProblemCause;
 use crate::services::{Hook, Service, Startup, done};
@@ -35,6 +36,7 @@ pub(crate) struct StateMonitor {
     files: Vec<Arc<StateFile>>,
     /// The latest damaged file of each item, by the name of the item.
     damaged: Mutex<BTreeMap<&'static str, PathBuf>>,
+    has_expired_overrides: AtomicBool,
 }
 
 impl StateMonitor {
@@ -48,13 +50,16 @@ impl StateMonitor {
             dir,
             files,
             damaged: Mutex::default(),
+            has_expired_overrides: AtomicBool::new(false),
         }
     }
 
-    fn find_damaged_files(&self) {
+    fn find_reported_files(&self) {
         let entries = fs::read_dir(&self.dir).into_iter().flatten().flatten();
         let mut names: Vec<_> = entries.map(|entry| entry.file_name()).collect();
         names.sort();
+        let has_expired_overrides = names.iter().any(|name| name == EXPIRED_OVERRIDES.name);
+        self.has_expired_overrides.store(has_expired_overrides, Ordering::Relaxed);
         let mut damaged = BTreeMap::new();
         for name in names {
             if let Some(Entry::Damaged(item)) = name.to_str().and_then(classify) {
@@ -69,7 +74,7 @@ impl Service for Arc<StateMonitor> {
     fn start<'a>(&'a self, _tasks: &'a Tasks, step: Startup) -> Hook<'a> {
         // The first status of a ready node must already include the damage.
         if step == Startup::Accepting {
-            self.find_damaged_files();
+            self.find_reported_files();
         }
         if step == Startup::Complete {
             let (monitor, ticks) = (Arc::downgrade(self), self.ticks);
@@ -90,6 +95,12 @@ impl Service for Arc<StateMonitor> {
                 .map(|path| format!("check {}, and then delete {}", item.contents, path.display()));
             causes.push((ProblemKind::Other, "a state file was damaged", error, RUNBOOK_HEADING));
         }
+        let error = self.has_expired_overrides.load(Ordering::Relaxed).then(|| {
+            let path = EXPIRED_OVERRIDES.path(&self.dir);
+            format!("the node was offline for over a week; restore or delete {}", path.display())
+        });
+        let summary = "saved bans and other overrides were not loaded";
+        causes.push((ProblemKind::Other, summary, error, "Expired-overrides"));
         causes
     }
 }
@@ -114,6 +125,6 @@ fn run(monitor: &Weak<StateMonitor>, ticks: Ticks) {
             }
             file.repair_if_lost();
         }
-        monitor.find_damaged_files();
+        monitor.find_reported_files();
     }
 }

@@ -4,6 +4,8 @@
 //! a power failure leaves either the old or the new version. An unreadable file is moved aside for
 //! inspection, and the node starts without it.
 
+mod expiry;
+
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, Read as _};
@@ -17,6 +19,7 @@ use tidegate_base::common::file::open;
 use tidegate_base::common::whole_file::{self, Access};
 use tidegate_base::common::{NodeId, time};
 
+use self::expiry::LoadedFile;
 use super::loss::{WatchedFile, set_aside};
 use super::{DepartedMembers, State};
 use crate::overrides::{BackendRow, BanRow, DrainRow, OverrideRow, TOMBSTONE_RETENTION};
@@ -186,21 +189,23 @@ impl StateDir {
             quarantine(&recent_file, &reason, "the earlier overrides");
             None
         });
-        Some(saved.with_recent(recent))
+        let loaded = saved.with_recent(recent);
+        self.keep_expired_overrides(&loaded);
+        Some(loaded.without_expired_overrides())
     }
 
     /// Returns the valid state in the directory at `path`, without locking or changing anything.
     pub fn peek(path: &Path) -> Option<SavedState> {
         // A running node deletes the recent file after it has replaced the state file.
         let recent = read_valid(&path.join(RECENT_FILE));
-        Some(read_valid(&path.join(STATE_FILE))?.with_recent(recent))
+        Some(read_valid(&path.join(STATE_FILE))?.with_recent(recent).without_expired_overrides())
     }
 
     /// Whether only standalone nodes have used the directory at `path`.
     pub fn has_never_joined(path: &Path) -> bool {
         // Every member of a cluster saves a generation.
         read_valid(&path.join(STATE_FILE))
-            .is_some_and(|saved| saved.state.is_standalone && saved.state.generation == 0)
+            .is_some_and(|file| file.saved.state.is_standalone && file.saved.state.generation == 0)
     }
 
     /// Replaces the file.
@@ -236,14 +241,14 @@ fn private_file_options() -> OpenOptions {
     options
 }
 
-fn read_valid(file: &Path) -> Option<SavedState> {
+fn read_valid(file: &Path) -> Option<LoadedFile> {
     read_file(file).ok()?
 }
 
 /// Returns `None` if the file does not exist, and the reason if it is unreadable.
-fn read_file(file: &Path) -> Result<Option<SavedState>, String> {
+fn read_file(file: &Path) -> Result<Option<LoadedFile>, String> {
     match read_bounded(file) {
-        Ok(text) => SavedState::decode(&text).map(Some),
+        Ok(text) => LoadedFile::decode(&text).map(Some),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error.to_string()),
     }
@@ -302,7 +307,7 @@ impl SavedState {
     /// # Errors
     /// Returns a message that describes why the file is invalid.
     pub fn decode(text: &[u8]) -> Result<SavedState, String> {
-        SavedState::decode_within(text, TOMBSTONE_RETENTION)
+        LoadedFile::decode(text).map(LoadedFile::without_expired_overrides)
     }
 
     /// Like [`SavedState::decode`], but keeps overrides of any age. A restored node starts a new
@@ -311,11 +316,12 @@ impl SavedState {
     /// # Errors
     /// As [`SavedState::decode`].
     pub fn decode_backup(text: &[u8]) -> Result<SavedState, String> {
-        SavedState::decode_within(text, Duration::MAX)
+        LoadedFile::decode(text).map(|file| file.saved)
     }
+}
 
-    /// Discards the overrides if the file is older than `max_age`, and a peer may have lifted them.
-    fn decode_within(text: &[u8], max_age: Duration) -> Result<SavedState, String> {
+impl LoadedFile {
+    fn decode(text: &[u8]) -> Result<LoadedFile, String> {
         let VersionHeader { version } =
             serde_json::from_slice(text).map_err(|error| error.to_string())?;
         if version != FORMAT_VERSION {
@@ -333,20 +339,21 @@ impl SavedState {
             departed: content.gone,
             is_standalone: content.standalone,
         };
-        let max_age = if state.has_other_members() { max_age } else { Duration::MAX };
         let now = time::unix_ms();
+        let age_ms = now.saturating_sub(content.saved_ms);
+        let is_expired =
+            state.has_other_members() && Duration::from_millis(age_ms) > TOMBSTONE_RETENTION;
         state.prune(now);
-        let overrides =
-            content.overrides.into_aged_rows(now.saturating_sub(content.saved_ms), max_age);
-        Ok(SavedState { node: NodeId(node), state, overrides })
+        let overrides = content.overrides.into_aged_rows(age_ms);
+        Ok(LoadedFile { saved: SavedState { node: NodeId(node), state, overrides }, is_expired })
     }
 
     /// Adds the overrides of the recent file, unless that file belongs to another node.
-    fn with_recent(mut self, recent: Option<SavedState>) -> SavedState {
+    fn with_recent(mut self, recent: Option<LoadedFile>) -> LoadedFile {
         if let Some(recent) = recent
-            && recent.node == self.node
+            && recent.saved.node == self.saved.node
         {
-            self.overrides.extend(recent.overrides);
+            self.saved.overrides.extend(recent.saved.overrides);
         }
         self
     }
@@ -383,19 +390,7 @@ impl SavedOverrides {
 
     /// Returns the overrides with their remaining times reduced by `elapsed_ms`, the time since
     /// they were saved. A clock that was set back only makes `elapsed_ms` too small.
-    fn into_aged_rows(self, elapsed_ms: u64, max_age: Duration) -> Vec<OverrideRow> {
-        let count = self.bans.len() + self.drains.len() + self.backends.len();
-        if Duration::from_millis(elapsed_ms) > max_age {
-            if count > 0 {
-                tracing::warn!(
-                    target: LOG_TARGET,
-                    overrides = count,
-                    "discarding saved overrides: they are more than a week old and may have been \
-                     removed since"
-                );
-            }
-            return Vec::new();
-        }
+    fn into_aged_rows(self, elapsed_ms: u64) -> Vec<OverrideRow> {
         let bans = self.bans.into_iter().map(OverrideRow::Ban);
         let cut_drains = self.cut_drains.into_iter().map(OverrideRow::CutDrain);
         let drains = self.drains.into_iter().map(OverrideRow::Drain).chain(cut_drains);

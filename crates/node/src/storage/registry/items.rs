@@ -6,6 +6,7 @@ use super::{Backup, Damage, Item, Repair, Scope};
 pub const ITEMS: &[Item] = &[
     NODE_STATE,
     RECENT_OVERRIDES,
+    EXPIRED_OVERRIDES,
     USAGE,
     POOLS,
     PURGES,
@@ -55,6 +56,16 @@ pub const RECENT_OVERRIDES: Item = Item {
     scope: Scope::Cluster,
     repair: Repair::Never,
     damage: Damage::SetAside,
+    backup: Backup::Omit,
+};
+
+/// Written by a member that was offline for more than a week, and reported until it is deleted.
+pub const EXPIRED_OVERRIDES: Item = Item {
+    name: "expired-overrides.json",
+    contents: "the expired overrides",
+    scope: Scope::Cluster,
+    repair: Repair::Never,
+    damage: Damage::Discard,
     backup: Backup::Omit,
 };
 
