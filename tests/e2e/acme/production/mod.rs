@@ -108,6 +108,7 @@ fn walk_through<M: Machine>(boot: impl Fn(&Site, usize, &Ca) -> M) {
 }
 
 /// Backs up the cluster on `host`, stops all `nodes`, and restores the backup on the emptied host.
+/// Like a new installation, that host runs the placeholder, which has locked the state directory.
 fn restore_from_backup<M: Machine>(nodes: &[M], host: &M) {
     host.shell("tidegate backup backup.tar.gz");
     for node in nodes {
@@ -116,9 +117,15 @@ fn restore_from_backup<M: Machine>(nodes: &[M], host: &M) {
     host.shell("rm -r /etc/tidegate/* /var/lib/tidegate/*");
     host.shell("rm /etc/systemd/system/tidegate.service.d/floating-ips.conf");
     host.shell("systemctl disable tidegate");
+    let placeholder = std::fs::read_to_string(repo_root().join("deploy/system/lb.yaml")).unwrap();
+    host.shell(&format!("cat >/etc/tidegate/lb.yaml <<'END'\n{placeholder}END"));
+    host.shell("systemctl restart tidegate");
+    wait_for_output(host, "ls /var/lib/tidegate", |names| names.contains("state.json"));
     host.shell("tidegate restore backup.tar.gz");
     host.shell("systemctl is-enabled tidegate");
-    assert_eq!(host.shell("find /var/lib/tidegate ! -user tidegate"), "");
+    // The placeholder's files are in `before-restore`, which the node never reads.
+    let foreign = "find /var/lib/tidegate -name before-restore -prune -o ! -user tidegate -print";
+    assert_eq!(host.shell(foreign), "");
 }
 
 /// Reads the page's commands. Each block has a comment that names the hosts, and one command.
