@@ -75,7 +75,7 @@ class Containers:
         network = ["--network", self.image, "--network-alias", name, "--dns", self.name_server]
         container = output("docker", "run", "--detach", *network, *options, self.image, *command)
         container = container.strip()
-        remove = ["docker", "rm", "--force", container]
+        remove = ["docker", "rm", "--force", "--volumes", container]
         self.stack.callback(subprocess.run, remove, capture_output=True)
         return container
 
@@ -181,7 +181,7 @@ def stop_shop(containers: Containers, shop: str, nodes: list[str]) -> tuple[floa
     with concurrent.futures.ThreadPoolExecutor(len(nodes)) as clients:
         list(clients.map(run_client, nodes))
     require(request(address, "shop", 8000) == "unrelated", "the unrelated container is down")
-    output("docker", "rm", "--force", unrelated)
+    output("docker", "rm", "--force", "--volumes", unrelated)
     output("docker", "start", shop)
     started_at = time.monotonic()
     wait_for_shop(nodes)

@@ -45,7 +45,8 @@ pub(super) fn start(
             gossip[index],
             keys_file.display(),
         );
-        let config = dir.write(&format!("{name}.conf"), &config)?;
+        // The port keeps the node from loading the state directory of an earlier run.
+        let config = dir.write(&format!("{name}-{}.conf", listen.port()), &config)?;
         let log = dir.path(&format!("{name}.log"));
         let arguments = ["run", "--config", config.to_str().ok_or("the path is not valid UTF-8")?];
         let mut process = ChildProcess::start(&args.tidegate, &arguments, cpus, true, &log)?;
