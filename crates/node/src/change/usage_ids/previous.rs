@@ -60,7 +60,7 @@ pub(crate) fn inherit(plan: &Plan, previous: Option<PreviousUsage>, limiters: &L
                 Some(_) if is_clustered => configured,
                 _ => 0,
             };
-            let salt = Salt { value, weight: 0, is_clustered }.after(UNKNOWN_ADMISSIONS);
+            let salt = derived_salt(value, is_clustered);
             UsageIds { salt, previous_limits: limits.into(), ..UsageIds::default() }
         }
         None => {
@@ -75,4 +75,9 @@ pub(crate) fn inherit(plan: &Plan, previous: Option<PreviousUsage>, limiters: &L
     }
     let salt = Salt { is_clustered: cluster.is_some(), ..ids.salt };
     limiters.set_usage_ids(UsageIds { salt, is_tentative, ..ids });
+}
+
+/// The salt `value` of a 0.7.0 process, which counts no weight.
+pub(crate) fn derived_salt(value: u64, is_clustered: bool) -> Salt {
+    Salt { value, weight: 0, is_clustered }.after(UNKNOWN_ADMISSIONS)
 }

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidegate_cluster::{CallError, Cluster, MemberView};
-use tidegate_limits::usage_ids::{Salt, UsageIds};
 use tidegate_limits::{LevelSink as _, LimiterRegistry};
 use tokio::time::{Instant, sleep};
 
@@ -82,12 +81,7 @@ impl UsageIdSync {
                 } else {
                     cluster.client_salt()
                 };
-                UsageIds {
-                    salt: Salt { value, weight: 0, ..own.salt },
-                    needs_rebuild: value != own.salt.value,
-                    is_tentative: false,
-                    ..own
-                }
+                agreement::adopt_derived_salt(&own, value)
             }
             _ => return,
         };
