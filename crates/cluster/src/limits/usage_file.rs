@@ -113,12 +113,17 @@ impl UsageFile {
         rows.chunks(MAX_RESET_ROWS).for_each(|rows| self.push_block(RESETS, unix_ms, &rows));
     }
 
+    /// Appends the salt of all keys. If a file has several salts, the last one applies.
+    pub fn push_salt(&mut self, unix_ms: u64, salt: Salt) {
+        self.push_block(SALT, unix_ms, &salt);
+    }
+
     /// Appends the identities of the limits in `levels`, so that the next process finds their usage
     /// even if its configuration gives them other IDs. Also lists their plans, so that the next
     /// process can recognize new plans.
     pub fn push_identities(&mut self, unix_ms: u64, levels: &dyn LevelSink) {
         if let Some(ids) = levels.weighed_usage_ids() {
-            self.push_block(SALT, unix_ms, &ids.salt);
+            self.push_salt(unix_ms, ids.salt);
             ids.lists.iter().for_each(|list| self.push_block(LIST, unix_ms, list));
         }
         for identity in levels.identities() {

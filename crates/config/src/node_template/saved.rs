@@ -106,6 +106,11 @@ impl SavedSettings {
         }
     }
 
+    /// The value of `cluster.label`, if it is set.
+    pub fn cluster_label(&self) -> Option<&str> {
+        self.0["cluster"]["label"].as_str()
+    }
+
     /// The address that gossip was bound to, unless it was the wildcard address.
     pub fn bind_address(&self) -> Option<SocketAddr> {
         read_address(&self.0, BIND_FIELD).filter(|address| !address.ip().is_unspecified())

@@ -3,10 +3,12 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use tidegate_base::common::whole_file::{Access, create};
 use tidegate_base::common::{NodeId, time};
+use tidegate_cluster::ClusterPlan;
 use tidegate_cluster::limits::usage_file::UsageFile;
 use tidegate_cluster::overrides::OverrideRow;
 use tidegate_cluster::state::{SavedState, State};
@@ -19,6 +21,7 @@ use super::manifest::{
     CREDENTIALS_DIR, FILES_DIR, Manifest, OVERRIDES, SECRETS_DIR, SETTINGS, STATE_DIR, Secret,
     USAGE_DIR,
 };
+use crate::change::usage_ids::derived_salt;
 use crate::storage::registry::{CREDENTIALS, NODE_STATE, OWNER, USAGE};
 use crate::storage::state_file::create_dir;
 use crate::storage::state_owner::Origin;
@@ -65,6 +68,15 @@ impl Contents {
             credentials: Import::default(),
             usage: UsageFile::default(),
         };
+        // Version 0.7.0 saves no salt, and a plaintext cluster gets a key after its restore. The
+        // usage of a later version follows with its own salt.
+        let keys = format!("{SECRETS_DIR}/{}", Secret::Keys.file_name());
+        if let Some(address) = contents.manifest.address
+            && !entries.contains_key(&keys)
+        {
+            let salt = derived_salt(contents.plaintext_salt(address), true);
+            contents.usage.push_salt(contents.manifest.created_ms, salt);
+        }
         for (name, bytes) in entries {
             contents.add(&name, bytes).map_err(|error| format!("{name:?} is invalid: {error}"))?;
         }
@@ -121,6 +133,15 @@ impl Contents {
         std::mem::take(&mut self.credentials).save(&CREDENTIALS.path(dir)).map_err(io::Error::other)
     }
 
+    /// The salt of the saved node, which had the gossip `address` and no keys.
+    fn plaintext_salt(&self, address: SocketAddr) -> u64 {
+        let mut cluster = ClusterPlan::new(address, self.manifest.node.as_str().into());
+        if let Some(label) = self.settings.cluster_label() {
+            label.clone_into(&mut cluster.label);
+        }
+        cluster.plaintext_salt()
+    }
+
     fn add(&mut self, name: &str, bytes: Vec<u8>) -> Result<(), String> {
         match name.split_once('/').unwrap_or((name, "")) {
             (OVERRIDES, "") => self.overrides = SavedState::decode_backup(&bytes)?.overrides,
@@ -142,6 +163,9 @@ impl Contents {
 
 #[cfg(test)]
 mod tests {
+    use tidegate_base::common::stable_hash;
+    use tidegate_cluster::limits::usage_file::read_ids;
+
     use super::super::archive::Writer;
     use super::*;
 
@@ -158,6 +182,35 @@ mod tests {
         contents.use_original_paths();
         assert_eq!(Vec::from_iter(contents.files.keys()), [Path::new(".asn")]);
         assert_eq!(Vec::from_iter(contents.settings.required_paths()), [Path::new(".asn")]);
+    }
+
+    #[test]
+    fn usage_of_a_plaintext_cluster_gets_its_salt_unless_it_has_one() {
+        let plaintext = |label: &str| Some(stable_hash(0, label.as_bytes()));
+        for (settings, has_keys, saved, expected) in [
+            ("cluster: {}", false, None, plaintext("default")),
+            ("cluster: { label: eu }", false, None, plaintext("eu")),
+            ("cluster: {}", false, Some(7), Some(7)),
+            ("cluster: {}", true, None, None),
+        ] {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            let address = Some(SocketAddr::from(([127, 0, 0, 1], 9090)));
+            let manifest = Manifest { address, ..Manifest::default() };
+            let mut writer = Writer::new(file.reopen().unwrap(), manifest).unwrap();
+            writer.add(SETTINGS, settings.as_bytes()).unwrap();
+            if has_keys {
+                writer.add("secrets/cluster.keys", b"keys").unwrap();
+            }
+            let mut usage = UsageFile::default();
+            if let Some(value) = saved {
+                usage.push_salt(0, derived_salt(value, true));
+            }
+            writer.add("usage/1", &usage.finish()).unwrap();
+            writer.finish().unwrap();
+            let restored = Contents::read(file).unwrap().usage.finish();
+            let salt = read_ids(&restored).unwrap().ids.map(|ids| ids.salt.value);
+            assert_eq!(salt, expected, "{settings}");
+        }
     }
 
     #[test]

@@ -23,7 +23,7 @@ use tidegate_base::common::LimitId;
 use tidegate_limits::usage_ids::UsageIds;
 
 pub(crate) use self::pairing::follow_edit;
-pub(crate) use self::previous::{PreviousUsage, inherit};
+pub(crate) use self::previous::{PreviousUsage, derived_salt, inherit};
 pub(crate) use self::sync::UsageIdSync;
 
 /// The ID in use for each configured list ID.

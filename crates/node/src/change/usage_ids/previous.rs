@@ -10,7 +10,7 @@ use tidegate_limits::LimiterRegistry;
 use tidegate_limits::cluster_api::LimitIdentity;
 use tidegate_limits::usage_ids::{Salt, UsageIds};
 
-use crate::storage::registry::USAGE;
+use crate::storage::registry::{OWNER, USAGE};
 use crate::storage::state_owner::OwnerRecord;
 
 /// The admissions that are assumed for a process that saved no weight.
@@ -41,7 +41,8 @@ impl PreviousUsage {
         }
         let record = OwnerRecord::read(dir);
         Some(PreviousUsage::Derived {
-            is_clustered: has_owner_table || record.is_some(),
+            // After a restore, the file exists but has no complete record yet.
+            is_clustered: has_owner_table || OWNER.path(dir).exists(),
             is_plaintext: record.is_some_and(|record| !record.has_keys()),
             limits: identities,
         })
