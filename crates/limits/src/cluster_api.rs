@@ -6,8 +6,6 @@ use std::sync::Arc;
 use std::task::Waker;
 use std::time::{Duration, Instant};
 
-use serde::{Deserialize, Serialize};
-
 use super::limiter::meter::Meter;
 use super::plan::{Algorithm, Quota};
 pub use super::usage_ids::LimitIdentity;
