@@ -200,6 +200,8 @@ impl State {
             return None;
         }
         self.track(path);
+        // The kernel would merge the next open with a writer's open that is still queued.
+        self.events.read();
         // The file is closed again before the events are read, so that it does not count as open.
         let (has_writer, is_local) =
             open(path).map_or((None, true), |file| (self.query_writer(&file), is_local(&file)));
