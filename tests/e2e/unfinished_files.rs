@@ -50,6 +50,8 @@ rules:
         command.args(["--bounding-set", "-lease", "--inh-caps", "-lease"]).arg(binary());
         self.node.relaunch_with(command);
         self.node.wait_ready();
+        // A node is ready before it watches its files, but reloads only afterward.
+        wait_until("the files are watched", DEFAULT_TIMEOUT, || self.node.cli("reload").ok());
     }
 
     fn list(&self, name: &str) -> PathBuf {

@@ -107,7 +107,7 @@ impl FileWatcher {
         }
     }
 
-    /// The watched files, each with its current fingerprint unless it has changed since it was loaded.
+    /// The watched files, each with the fingerprint of the version that was loaded, if that is known.
     /// A directory stands for its configuration files. Files that are polled in turns come last.
     pub(super) fn loaded_versions(&self) -> Vec<(PathBuf, FileState)> {
         let mut files = Vec::from_iter(&self.files);
@@ -120,7 +120,8 @@ impl FileWatcher {
                 members.remove(path);
             }
             for (member, state) in members {
-                versions.push((member, if is_loaded { state } else { None }));
+                let earlier = if member == *path { file.baseline.flatten() } else { None };
+                versions.push((member, if is_loaded { state } else { earlier }));
             }
         }
         versions

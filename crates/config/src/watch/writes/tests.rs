@@ -186,6 +186,18 @@ fn write_to_a_shared_folder_needs_no_close_event() {
 }
 
 #[test]
+fn write_between_the_load_and_the_watch_waits_for_the_quiet_period() {
+    let mut fixture = Fixture::new(WriteEvents::open(), true);
+    fs::write(fixture.path("other/keys"), "first version").unwrap();
+    let watcher = FileWatcher::for_config(&fixture.path("other/keys"));
+    fs::write(fixture.path("other/keys"), "half").unwrap();
+    fixture.monitor.watch([&watcher]);
+    assert!(!fixture.is_loadable("other/keys"));
+    fixture.now += QUIET_PERIOD;
+    assert!(fixture.is_loadable("other/keys"));
+}
+
+#[test]
 fn write_during_a_read_repeats_the_reload() {
     let fixture = Fixture::new(WriteEvents::open(), true);
     let read = FileFingerprints::of([fixture.path("conf/keys")]);
