@@ -75,22 +75,16 @@ fn many_schedules_reach_every_obstacle_and_keep_the_invariants() {
 
 /// Returns the kinds of obstacles that have occurred.
 fn simulate(seeds: Range<u64>, faults: &[Fault]) -> BTreeSet<String> {
-    let (mut seen, mut failures, mut known_merges) = (BTreeSet::new(), Vec::new(), 0);
-    for seed in seeds.clone() {
+    let (mut seen, mut failures) = (BTreeSet::new(), Vec::new());
+    for seed in seeds {
         let (mut world, mut log) = (World::new(seed), Vec::new());
-        match run(&mut world, faults, &mut log) {
-            Ok(()) => {}
-            Err(error) if error.contains("merge") && world.have_companions_diverged() => {
-                known_merges += 1;
-            }
-            Err(error) => failures.push(format!("seed {seed}: {error}\n  {}", log.join("\n  "))),
+        if let Err(error) = run(&mut world, faults, &mut log) {
+            failures.push(format!("seed {seed}: {error}\n  {}", log.join("\n  ")));
         }
         seen.append(&mut world.seen);
     }
     failures.sort_by_key(String::len);
     assert!(failures.is_empty(), "{} runs failed:\n{}", failures.len(), failures.join("\n"));
-    println!("{known_merges} of {} runs have reached the known limit", seeds.clone().count());
-    assert!(4 * known_merges <= seeds.count(), "{known_merges} runs have ended early");
     seen
 }
 

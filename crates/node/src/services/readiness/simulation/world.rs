@@ -1,11 +1,11 @@
 //! Models the network, gossip and replication between the hosts, and checks the invariants.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
+use std::collections::BTreeSet;
+use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
-use tidegate_base::common::{NodeId, time};
+use tidegate_base::common::time;
 
 use super::host::{Clock, Disk, GossipKey, HOSTS, History, Host, address};
 use crate::services::readiness::machine::{FirstChange, Obstacle};
@@ -23,10 +23,6 @@ pub(super) struct World {
     pub(super) rng: StdRng,
     /// The kinds of obstacles that have occurred.
     pub(super) seen: BTreeSet<String>,
-    /// Maps each empty node to one of the empty nodes that it has met, directly or through others.
-    companions: BTreeMap<NodeId, NodeId>,
-    /// The clusters that empty nodes have chosen, with the start of the process that did so.
-    choices: Vec<(NodeId, Instant, History)>,
     last_id: u64,
 }
 
@@ -45,8 +41,6 @@ impl World {
             clock: Clock { now: time::now(), unix_ms: 1_000_000 },
             rng: StdRng::seed_from_u64(seed),
             seen: BTreeSet::new(),
-            companions: BTreeMap::new(),
-            choices: Vec::new(),
             last_id: HOSTS as u64,
         }
     }
@@ -87,22 +81,9 @@ impl World {
     /// Commits a first revision and a first API key on the running host `index`.
     pub(super) fn found_cluster(&mut self, index: usize) -> Checked {
         let history = History { revision: self.new_id(), restore: 0 };
-        self.record_choice(index, history);
         let disk = &mut self.hosts[index].disk;
         (disk.history, disk.has_api_keys) = (Some(history), true);
         self.spread_revisions()
-    }
-
-    /// Whether nodes that met while they were empty have chosen different clusters. They trust each
-    /// other, so they can connect those clusters. `docs/internals/joining.md` lists this limit.
-    pub(super) fn have_companions_diverged(&self) -> bool {
-        self.choices.iter().any(|(node, started, history)| {
-            self.choices.iter().any(|(other, other_started, other_history)| {
-                self.group(*node) == self.group(*other)
-                    && (node, started) != (other, other_started)
-                    && history != other_history
-            })
-        })
     }
 
     pub(super) fn tick(&mut self) -> Checked {
@@ -161,7 +142,6 @@ impl World {
                 let id = self.hosts[peer].disk.id;
                 self.hosts[own].process_mut().peers.insert((peer, id));
                 self.hosts[own].save_record();
-                self.record_admission(own, peer);
             }
         }
         self.spread_revisions()
@@ -175,9 +155,6 @@ impl World {
             let ownership = &mut self.hosts[index].process_mut().ownership;
             let is_admitted = ownership.evaluate(&local, own, address(peer), evidence).is_ok();
             self.hosts[index].save_record();
-            if is_admitted {
-                self.record_admission(index, peer);
-            }
             is_admitted
         })
     }
@@ -193,7 +170,6 @@ impl World {
                     None => {
                         // This passes the origin of a restore on.
                         self.exchange_evidence(index, peer);
-                        self.record_choice(peer, history);
                         self.hosts[peer].disk.history = Some(history);
                         return self.spread_revisions();
                     }
@@ -282,29 +258,5 @@ impl World {
             self.seen.extend(format!("{obstacle:?}").split('(').next().map(str::to_owned));
         }
         Ok(())
-    }
-
-    fn record_admission(&mut self, index: usize, peer: usize) {
-        let (own, peer) = (&self.hosts[index].disk, &self.hosts[peer].disk);
-        match (own.history, peer.history) {
-            (None, Some(history)) => self.record_choice(index, history),
-            (None, None) => {
-                let (kept, replaced) = (self.group(own.id), self.group(peer.id));
-                self.companions.insert(replaced, replaced);
-                for group in self.companions.values_mut().filter(|group| **group == replaced) {
-                    *group = kept;
-                }
-            }
-            (Some(_), _) => {}
-        }
-    }
-
-    fn record_choice(&mut self, index: usize, history: History) {
-        let host = &self.hosts[index];
-        self.choices.push((host.disk.id, host.process().started, history));
-    }
-
-    fn group(&self, node: NodeId) -> NodeId {
-        self.companions.get(&node).copied().unwrap_or(node)
     }
 }
