@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidegate_base::common::time;
 use tidegate_cluster::{CallError, Cluster, MemberView};
 use tidegate_limits::{LevelSink as _, LimiterRegistry};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::agreement::{self, PeerIds};
 use crate::change::snapshots::SnapshotPublisher;
@@ -43,8 +44,8 @@ impl UsageIdSync {
         }
         // A peer rejects calls until it has learned that this node is a member, and the local list
         // of members lags behind gossip.
-        let deadline = Instant::now() + STARTUP_TIMEOUT;
-        while !self.adopt_from_peers(cluster).await && Instant::now() < deadline {
+        let deadline = time::now() + STARTUP_TIMEOUT;
+        while !self.adopt_from_peers(cluster).await && time::now() < deadline {
             sleep(STARTUP_RETRY_DELAY).await;
         }
     }
