@@ -11,13 +11,14 @@ pub type WriterMarks = HashMap<u64, WriterMark>;
 /// How a server came to be writable beside the active one. A greater mark replaces a lesser one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum WriterMark {
-    /// It was promoted, or has been writable since its first check. A switchover may have begun.
+    /// The server was promoted, or has been writable since its first check. A switchover may have
+    /// begun.
     Concurrent,
-    /// It has had an outage. If it is writable, it has probably booted without `read_only`.
+    /// The server has had an outage. If it is writable, it has probably booted without `read_only`.
     Returned,
 }
 
-/// What a node's checks imply for the mark of a server.
+/// The change to a server's mark that a node's checks imply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MarkChange {
     /// The server needs at least this mark.
@@ -50,8 +51,8 @@ impl Server<'_> {
         Some(MarkChange::Set(mark))
     }
 
-    /// Whether this standby may replace `incumbent` despite its `mark`, because somebody has made the
-    /// incumbent read-only. A primary that restarts with `read_only` in its file was not demoted.
+    /// Whether this standby may replace `incumbent` despite its `mark`, because the incumbent was
+    /// made read-only. A primary that restarts with `read_only` in its file was not demoted.
     pub fn completes_switchover(self, mark: WriterMark, incumbent: Server<'_>) -> bool {
         let former = incumbent.history.writable;
         mark == WriterMark::Concurrent

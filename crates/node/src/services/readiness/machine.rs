@@ -16,7 +16,7 @@ use crate::change::shared_config::SEED_NAME_TIMEOUT;
 const REMOVAL_HINT: &str = "edit `cluster.peers` and reload";
 const KEY_HINT: &str = "replace its key file with the output of `tidegate keys export` on a peer";
 
-/// What the node has learned from its seeds and former peers since it started.
+/// The evidence that the node has collected from its seeds and former peers since it started.
 pub(super) struct JoinMachine {
     pub(super) keys: KeyEvidence,
     pub(super) reports: SeedReports,

@@ -20,7 +20,7 @@ use crate::services::credentials::CredentialService;
 use crate::services::{Hook, InheritedState, Service, Startup, Upgrade, done};
 use crate::state::Tasks;
 
-/// It does nothing on a standalone node.
+/// Runs the survey of the seeds. A standalone node has no survey.
 pub(crate) struct SurveyService {
     pub(crate) gate: Arc<JoinGate>,
     pub(crate) attendance: Arc<Attendance>,

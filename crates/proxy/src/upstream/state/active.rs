@@ -27,11 +27,11 @@ pub(in crate::upstream) struct ActiveBackend {
 /// How a choice relates to the backend that the pool uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::upstream) enum ChoiceEffect {
-    /// It leads to the same address, so the connections stay.
+    /// The choice leads to the same address, so the connections stay.
     Keep,
     /// The same backend has a new address.
     Move,
-    /// It refers to another backend, or is the pool's first choice.
+    /// The choice refers to another backend, or is the pool's first choice.
     Replace,
 }
 
