@@ -190,8 +190,13 @@ fn run_write_loop(shared: &Shared, files: &mut StateFiles<'_>) {
                 && time::now() < deadline
                 && !MutexGuard::unlocked(&mut pending, || files.is_missing())
             {}
+            // A deployment may replace the directory just before it restarts the node.
+            let is_lost =
+                pending.stopping && MutexGuard::unlocked(&mut pending, || files.is_missing());
+            let must_restore = is_lost && last_state.is_some() && !pending.suspended;
             let newest = pending.newest.take();
-            if newest.is_none() && pending.requests.is_empty() && pending.stopping {
+            if newest.is_none() && pending.requests.is_empty() && pending.stopping && !must_restore
+            {
                 return;
             }
             // While the writer is suspended, another process may own the file, so drop the state.
@@ -292,6 +297,19 @@ mod tests {
         writer.save(state(5));
         block_until("the file is written", || fs::remove_file(&file).is_ok());
         block_until("the file is restored", || file.exists());
+    }
+
+    #[test]
+    fn deleted_directory_is_written_again_at_shutdown() {
+        let temp_dir = tempfile::tempdir().unwrap();
+        let path = temp_dir.path().join("dir");
+        let dir = StateDir::open(&path).unwrap();
+        let writer = StateWriter::start(dir, NodeId(7), Overrides::empty()).unwrap();
+        writer.save(state(5));
+        block_until("the file is written", || writer.status().written() == 1);
+        fs::remove_dir_all(&path).unwrap();
+        drop(writer);
+        assert_eq!(StateDir::peek(&path).unwrap().state, state(5));
     }
 
     #[test]
