@@ -58,9 +58,9 @@ impl Evidence {
             // The next command of a script may have opened the file to append to it.
             (Some(Step::Closed), None) => self.is_open,
             (None, None) => match self.change {
-                Change::New => self.is_empty,
+                // The file may be in a directory that was not watched when its writer opened it.
+                Change::New | Change::Replaced => self.is_empty,
                 Change::InPlace => true,
-                Change::Replaced => false,
             },
         };
         (is_doubtful && self.unchanged_for < QUIET_PERIOD).then_some(Delay::UnknownWriter)

@@ -85,6 +85,19 @@ fn new_and_recreated_files_are_awaited() {
 }
 
 #[test]
+fn empty_file_in_a_recreated_directory_is_awaited() {
+    for mut fixture in Fixture::with_and_without_leases() {
+        fs::rename(fixture.path("conf"), fixture.path("previous")).unwrap();
+        fs::create_dir(fixture.path("conf")).unwrap();
+        let writer = File::create(fixture.path("conf/keys")).unwrap();
+        assert!(!fixture.is_loadable("conf/keys"));
+        drop(writer);
+        fixture.now += QUIET_PERIOD;
+        fixture.wait_loadable("conf/keys");
+    }
+}
+
+#[test]
 fn write_through_another_path_is_awaited() {
     for mut fixture in Fixture::with_and_without_leases() {
         // Like a bind mount, a hard link causes no events in the watched directory.
