@@ -6,35 +6,53 @@ use serde::{Deserialize, Serialize};
 use tidegate_base::common::{LimitId, stable_hash};
 use tidegate_limits::usage_ids::{ListId, ListTraits, Salt, UsageIds};
 
+use super::pairing::{find_predecessors, route_identity};
 use super::previous::derived_salt;
 
-/// Maximum number of lists in a response, which must not exceed 1 MiB.
-const MAX_LISTS: usize = 10_000;
+/// Maximum number of lists in a response, which must not exceed 1 MiB. A list takes up to 200 bytes.
+const MAX_LISTS: usize = 4096;
 
 /// The IDs that a node reports to its peers. The field names are a wire format.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct PeerIds {
     salt: u64,
     weight: u64,
-    /// Only the lists whose ID does not follow from a name that all nodes share.
+    /// The lists that need agreement come first. Only a node with other names needs the rest.
     lists: Vec<PeerList>,
 }
 
-/// The configured ID, the ID in use, the time of its first use, and the [`signature`].
+/// The compact form of a [`ListId`] that is in use.
 #[derive(Clone, Copy, Serialize, Deserialize)]
-struct PeerList(LimitId, LimitId, u64, Option<u64>);
+struct PeerList(LimitId, LimitId, u64, [u64; 6], u16, bool);
 
 impl PeerIds {
     pub(crate) fn new(ids: &UsageIds) -> Self {
-        let lists = reported(ids)
-            .map(|list| PeerList(list.configured, list.id, list.since_ms, signature(&list.traits)));
+        let others = ids.lists.iter().filter(|list| !list.is_removed && !list.needs_agreement());
+        let lists = needing_agreement(ids).chain(others).take(MAX_LISTS).map(PeerList::new);
         PeerIds { salt: ids.salt.value, weight: ids.salt.weight, lists: lists.collect() }
+    }
+}
+
+impl PeerList {
+    fn new(list: &ListId) -> Self {
+        let ListTraits { keys, quotas, clients, port, name, path, backends, is_named_by_address } =
+            list.traits;
+        let hashes = [keys, quotas, clients, name, path, backends];
+        PeerList(list.configured, list.id, list.since_ms, hashes, port, is_named_by_address)
+    }
+
+    fn expand(self) -> ListId {
+        let PeerList(configured, id, since_ms, hashes, port, is_named_by_address) = self;
+        let [keys, quotas, clients, name, path, backends] = hashes;
+        let traits =
+            ListTraits { keys, quotas, clients, port, name, path, backends, is_named_by_address };
+        ListId { configured, id, since_ms, is_removed: false, traits }
     }
 }
 
 /// A hash that is equal on nodes that agree.
 pub(super) fn digest(ids: &UsageIds) -> u64 {
-    reported(ids)
+    needing_agreement(ids)
         .fold(stable_hash(ids.salt.value, b"salt"), |sum, list| sum.wrapping_add(list.id.0))
 }
 
@@ -46,10 +64,11 @@ pub(super) fn digest(ids: &UsageIds) -> u64 {
 pub(super) fn adopt(own: &UsageIds, peer: &PeerIds) -> UsageIds {
     let (weight, value) = (own.salt.weight, own.salt.value).max((peer.weight, peer.salt));
     let mut adopted = HashMap::new();
-    for (index, PeerList(_, id, since_ms, _)) in counterparts(&own.lists, &peer.lists) {
+    let peer_lists = Vec::from_iter(peer.lists.iter().copied().map(PeerList::expand));
+    for (index, other) in counterparts(own, &peer_lists) {
         let list = &own.lists[index];
-        if id != list.id && (!list.needs_agreement() || (since_ms, id) < (list.since_ms, list.id)) {
-            adopted.insert(index, ListId { id, since_ms, ..*list });
+        if other.id != list.id && prevails(other, list, own.is_tentative) {
+            adopted.insert(index, ListId { id: other.id, since_ms: other.since_ms, ..*list });
         }
     }
     drop_collisions(&own.lists, &mut adopted);
@@ -76,8 +95,20 @@ pub(super) fn adopt_derived_salt(own: &UsageIds, value: u64) -> UsageIds {
     }
 }
 
-fn reported(ids: &UsageIds) -> impl Iterator<Item = &ListId> {
+fn needing_agreement(ids: &UsageIds) -> impl Iterator<Item = &ListId> {
     ids.lists.iter().filter(|list| list.needs_agreement()).take(MAX_LISTS)
+}
+
+/// Whether the ID of the `peer` list replaces the ID of its counterpart `own`.
+fn prevails(peer: &ListId, own: &ListId, is_newcomer: bool) -> bool {
+    let is_older = (peer.since_ms, peer.id) < (own.since_ms, own.id);
+    match (peer.needs_agreement(), own.needs_agreement()) {
+        (true, true) => is_older,
+        (true, false) => is_older || peer.configured == own.configured,
+        (false, true) => false,
+        // Both IDs follow from names, so the newcomer has started with an edited file.
+        (false, false) => is_older && is_newcomer,
+    }
 }
 
 /// Identifies a list regardless of the address after which its rule is named.
@@ -87,22 +118,27 @@ fn signature(traits: &ListTraits) -> Option<u64> {
     traits.is_named_by_address.then_some(hash)
 }
 
-/// Pairs the index of each `own` list with the peer's list of the same name. The remaining lists of
-/// rules that are named after an address pair by their signature, in file order.
-fn counterparts(own: &[ListId], peer: &[PeerList]) -> Vec<(usize, PeerList)> {
-    let mut by_name: HashMap<_, _> = peer.iter().map(|list| (list.0, *list)).collect();
+/// Pairs the index of each `own` list with a list of the peer, as if an edit had turned the peer's
+/// rules into the local rules. The remaining lists of rules that are named after an address pair by
+/// their signature, in file order.
+fn counterparts<'a>(own: &UsageIds, peer: &'a [ListId]) -> Vec<(usize, &'a ListId)> {
+    let in_use = Vec::from_iter(own.lists.iter().enumerate().filter(|(_, list)| !list.is_removed));
+    let named = Vec::from_iter(in_use.iter().map(|(_, list)| (list.configured, list.traits)));
     let mut pairs = Vec::new();
-    let mut groups: HashMap<u64, (Vec<usize>, Vec<PeerList>)> = HashMap::new();
-    for (index, list) in own.iter().enumerate().filter(|(_, list)| !list.is_removed) {
-        if let Some(namesake) = by_name.remove(&list.configured) {
-            pairs.push((index, namesake));
+    let mut groups: HashMap<u64, (Vec<usize>, Vec<&ListId>)> = HashMap::new();
+    for ((index, list), other) in in_use.into_iter().zip(find_predecessors(peer, &named)) {
+        if let Some(other) = other
+            && is_same_list(other, list, own.is_tentative)
+        {
+            pairs.push((index, other));
         } else if let Some(signature) = signature(&list.traits) {
             groups.entry(signature).or_default().0.push(index);
         }
     }
-    for list in peer.iter().filter(|list| by_name.contains_key(&list.0)) {
-        if let Some((_, lists)) = list.3.and_then(|signature| groups.get_mut(&signature)) {
-            lists.push(*list);
+    let paired: HashSet<_> = pairs.iter().map(|(_, list)| list.configured).collect();
+    for list in peer.iter().filter(|list| !paired.contains(&list.configured)) {
+        if let Some((_, lists)) = signature(&list.traits).and_then(|hash| groups.get_mut(&hash)) {
+            lists.push(list);
         }
     }
     for (indexes, lists) in groups.into_values() {
@@ -111,6 +147,15 @@ fn counterparts(own: &[ListId], peer: &[PeerList]) -> Vec<(usize, PeerList)> {
         }
     }
     pairs
+}
+
+/// Nodes may serve different sites, so a pair across nodes needs more evidence than a pair across an
+/// edit. Only a newcomer, which cannot have followed the edit itself, accepts another match.
+fn is_same_list(peer: &ListId, own: &ListId, is_newcomer: bool) -> bool {
+    let service = |list: &ListTraits| (list.quotas, list.backends, list.port);
+    peer.configured == own.configured
+        || route_identity(&peer.traits) == route_identity(&own.traits)
+        || is_newcomer && service(&peer.traits) == service(&own.traits)
 }
 
 /// Removes the `adopted` lists whose new ID stays in use for another list. That happens while the

@@ -18,7 +18,8 @@ const MAX_REMOVED: usize = 1024;
 const MAX_COMPARISONS: usize = 100_000;
 
 /// The evidence that a removed list and an added list with the same keys are one, strongest first.
-const CRITERIA: [fn(&ListTraits) -> [u64; 3]; 9] = [
+/// A port and a quota are no evidence, because unrelated routes often share both.
+const CRITERIA: [fn(&ListTraits) -> [u64; 3]; 8] = [
     |list| [list.clients, list.name, 0],
     |list| [list.clients, 0, 0],
     |list| [list.quotas, list.name, list.backends],
@@ -27,18 +28,17 @@ const CRITERIA: [fn(&ListTraits) -> [u64; 3]; 9] = [
     |list| [list.quotas, list.path, list.port.into()],
     |list| [list.quotas, list.backends, list.port.into()],
     |list| [list.path, list.port.into(), 0],
-    |list| [list.quotas, list.port.into(), 0],
 ];
 
-/// Returns the IDs for `rules`. A list keeps the ID of the list with its name, or else takes the ID
-/// of a removed list that it replaces.
+/// Returns the IDs for `rules`. Each list keeps the ID of its [predecessor](find_predecessors).
 pub(crate) fn follow_edit(old: &UsageIds, rules: &RuleSet, unix_ms: u64) -> UsageIds {
     // A node that waits for shared rules has not removed its limits.
     if rules.is_empty() {
         return UsageIds { needs_rebuild: false, ..old.clone() };
     }
     let new = describe(rules);
-    let predecessors = find_predecessors(&old.lists, &new);
+    let named = Vec::from_iter(new.iter().map(|list| (list.configured, list.traits)));
+    let predecessors = find_predecessors(&old.lists, &named);
     let mut ids: Vec<_> = predecessors.iter().map(|old| old.map(|old| old.id)).collect();
     continue_previous_limits(&old.previous_limits, &new, &mut ids);
 
@@ -53,8 +53,10 @@ pub(crate) fn follow_edit(old: &UsageIds, rules: &RuleSet, unix_ms: u64) -> Usag
             traits: list.traits,
         });
     }
-    let removed =
-        old.lists.iter().filter(|old| old.id != old.configured && !taken.contains(&old.id));
+    let names: HashSet<_> = new.iter().map(|list| list.configured).collect();
+    let removed = old.lists.iter().filter(|old| {
+        old.id != old.configured && !taken.contains(&old.id) && !names.contains(&old.configured)
+    });
     lists.extend(removed.take(MAX_REMOVED).map(|old| ListId { is_removed: true, ..*old }));
     UsageIds {
         salt: old.salt,
@@ -64,26 +66,35 @@ pub(crate) fn follow_edit(old: &UsageIds, rules: &RuleSet, unix_ms: u64) -> Usag
     }
 }
 
-fn find_predecessors<'a>(old: &'a [ListId], new: &[List<'_>]) -> Vec<Option<&'a ListId>> {
-    let mut by_name: HashMap<_, _> = old.iter().map(|list| (list.configured, list)).collect();
-    let found = new.iter().map(|list| by_name.remove(&list.configured)).collect();
-    let is_gone = |list: &&ListId| !list.is_removed && by_name.contains_key(&list.configured);
+/// Returns the list in `old` that each `new` list, given by its configured ID and its traits, continues.
+pub(super) fn find_predecessors<'a>(
+    old: &'a [ListId],
+    new: &[(LimitId, ListTraits)],
+) -> Vec<Option<&'a ListId>> {
     let mut pairing =
-        Pairing { removed: old.iter().filter(is_gone).map(Some).collect(), new, found };
+        Pairing { old: old.iter().map(Some).collect(), new, found: vec![None; new.len()] };
+    pairing.pair_namesakes(|old, new| !old.is_removed && old.traits.clients == new.clients);
+    // An unchanged route keeps its usage even if the edit gives its name to another route.
+    pairing.pair_unique(route_identity);
+    pairing.pair_namesakes(|_, _| true);
     for criterion in CRITERIA {
         pairing.pair_unique(|list| (list.keys, criterion(list)));
     }
-    pairing.pair_in_order(|list| (list.keys, list.quotas));
-    // The match and the quota have both changed.
-    pairing.pair_unique(|list| (list.keys, list.port));
+    pairing.pair_in_order(|list| (list.keys, list.quotas, list.clients));
+    pairing.pair_in_order(|list| (list.keys, list.quotas, list.backends, list.port));
     pairing.found
 }
 
-/// The state of the search for renamed lists.
+/// The traits that identify a route regardless of its name.
+pub(super) fn route_identity(list: &ListTraits) -> [u64; 3] {
+    [list.keys, list.clients, list.backends]
+}
+
+/// The state of the search for predecessors.
 struct Pairing<'a, 'n> {
-    /// The removed lists. An entry is taken when it gets a successor.
-    removed: Vec<Option<&'a ListId>>,
-    new: &'n [List<'n>],
+    /// An entry is taken when it gets a successor.
+    old: Vec<Option<&'a ListId>>,
+    new: &'n [(LimitId, ListTraits)],
     /// The predecessor of each new list.
     found: Vec<Option<&'a ListId>>,
 }
@@ -92,10 +103,25 @@ struct Pairing<'a, 'n> {
 type Unpaired = (usize, ListTraits);
 
 impl Pairing<'_, '_> {
+    /// Pairs the lists that have the same configured ID and satisfy `condition`.
+    fn pair_namesakes(&mut self, condition: impl Fn(&ListId, &ListTraits) -> bool) {
+        let old = self.old.iter().enumerate();
+        let by_name: HashMap<LimitId, usize> =
+            old.filter_map(|(index, list)| Some((list.as_ref()?.configured, index))).collect();
+        for ((configured, traits), found) in self.new.iter().zip(&mut self.found) {
+            if found.is_none()
+                && let Some(&index) = by_name.get(configured)
+                && self.old[index].is_some_and(|old| condition(old, traits))
+            {
+                *found = self.old[index].take();
+            }
+        }
+    }
+
     fn pair_unique<K: Eq + Hash>(&mut self, key: impl Fn(&ListTraits) -> K) {
         let (removed, added) = self.unpaired();
         for ((old, _), (new, _)) in unique_pairs(&removed, &added, |(_, traits)| key(&traits)) {
-            self.found[new] = self.removed[old].take();
+            self.found[new] = self.old[old].take();
         }
     }
 
@@ -108,16 +134,18 @@ impl Pairing<'_, '_> {
         }
         for (new, traits) in added {
             if let Some(old) = by_key.get_mut(&key(&traits)).and_then(Vec::pop) {
-                self.found[new] = self.removed[old].take();
+                self.found[new] = self.old[old].take();
             }
         }
     }
 
+    /// Omits the lists that an earlier edit has removed, because only their name restores them.
     fn unpaired(&self) -> (Vec<Unpaired>, Vec<Unpaired>) {
-        let removed = self.removed.iter().enumerate();
-        let removed = removed.filter_map(|(index, list)| Some((index, list.as_ref()?.traits)));
+        let old = self.old.iter().enumerate().filter_map(|(index, list)| Some((index, (*list)?)));
+        let removed =
+            old.filter(|(_, list)| !list.is_removed).map(|(index, list)| (index, list.traits));
         let added = self.new.iter().enumerate().filter(|(index, _)| self.found[*index].is_none());
-        (removed.collect(), added.map(|(index, list)| (index, list.traits)).collect())
+        (removed.collect(), added.map(|(index, (_, traits))| (index, *traits)).collect())
     }
 }
 

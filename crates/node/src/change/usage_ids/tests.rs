@@ -8,20 +8,23 @@ use super::agreement::{PeerIds, adopt, adopt_derived_salt, digest};
 use super::*;
 
 /// `rule` is `NAME@ADDRESS`, with an optional name, followed by routes of the form
-/// `[METHOD:]PATH=QUOTA`.
+/// `[NAME~][METHOD:]PATH=QUOTA[>BACKEND]`.
 fn plan(rule: &str) -> Plan {
     let mut words = rule.split(' ');
     let (name, address) = words.next().unwrap().split_once('@').unwrap();
     let name = if name.is_empty() { String::new() } else { format!("  name: {name}\n") };
     let mut text = format!("rules:\n- listen: '{address}:80'\n{name}  protocol: http\n  routes:\n");
     for route in words {
+        let (route, backend) = route.split_once('>').unwrap_or((route, "a"));
+        let (name, route) = route.split_once('~').unwrap_or(("", route));
+        let name = if name.is_empty() { String::new() } else { format!("name: {name}, ") };
         let (requests, quota) = route.split_once('=').unwrap();
         let matches = match requests.split_once(':') {
             Some((method, path)) => format!("method: {method}, path: /{path}"),
             None => format!("path: /{requests}"),
         };
         text += &format!(
-            "  - {{ match: {{ {matches} }}, backends: ['a:1'], \
+            "  - {{ {name}match: {{ {matches} }}, backends: ['{backend}:1'], \
              rate_limit: {{ limit: {quota}, window: 1d }} }}\n"
         );
     }
@@ -54,7 +57,9 @@ fn renamed_list_keeps_its_id() {
         ("w@0.0.0.0 GET:b=5 GET:a=5 c=9", [Some(1), Some(0), Some(2)]),
         ("w@0.0.0.0 x=5 GET:a=5 c=9", [Some(1), Some(0), Some(2)]),
         ("w@0.0.0.0 z=9 x=5 y=5", [Some(2), Some(0), Some(1)]),
-        ("w@0.0.0.0 a=5 b=5 z=8", [Some(0), Some(1), Some(2)]),
+        ("w@0.0.0.0 a=5 b=5 z=8", [Some(0), Some(1), None]),
+        ("w@0.0.0.0 a=5 b=5 z=9>other", [Some(0), Some(1), None]),
+        ("w@0.0.0.0 a=5 b=5 GET:c=8>other", [Some(0), Some(1), Some(2)]),
         ("w@0.0.0.0 a=5 y=7 z=8", [Some(0), None, None]),
     ] {
         assert_eq!(
@@ -63,6 +68,56 @@ fn renamed_list_keeps_its_id() {
             "{edited}"
         );
     }
+}
+
+#[test]
+fn unchanged_route_keeps_its_id_when_another_route_takes_its_name() {
+    let first = "w@0.0.0.0 p~a=5 q~b=5";
+    let old = history(&[first], 0);
+    for (edited, expected) in [
+        ("w@0.0.0.0 q~a=5 p~b=5", [Some(0), Some(1)]),
+        ("w@0.0.0.0 legacy~a=5 p~c=7", [Some(0), None]),
+        ("w@0.0.0.0 p~c=7>other q~b=5", [Some(0), Some(1)]),
+    ] {
+        let new = history(&[first, edited], 0);
+        assert_eq!(origins(&old, &new), expected, "{edited}");
+        // Neither side of a rollout changes its IDs.
+        assert!(!adopt(&old, &PeerIds::new(&new)).needs_rebuild, "{edited}");
+        assert!(!adopt(&new, &PeerIds::new(&old)).needs_rebuild, "{edited}");
+    }
+}
+
+#[test]
+fn list_that_takes_the_name_of_a_removed_list_keeps_its_id() {
+    let edits = ["w@0.0.0.0 p~a=5 t~b=9", "w@0.0.0.0 q~a=5 t~b=9", "w@0.0.0.0 t~b=9"];
+    let old = history(&edits, 0);
+    let new = follow_edit(&old, &plan("w@0.0.0.0 q~b=9").rules, 0);
+    assert_eq!(ListIds::new(&new).get(new.lists[0].configured), in_use(&old)[0]);
+}
+
+#[test]
+fn newcomer_with_an_edited_file_takes_the_ids_of_its_peer() {
+    let peer = history(&["w@0.0.0.0 a=5 b=9"], 1);
+    for (edited, expected) in [
+        ("v@0.0.0.0 b=9 a=7", [Some(1), Some(0)]),
+        ("w@0.0.0.0 GET:a=5 b=9", [Some(0), Some(1)]),
+        ("w@0.0.0.0 x=5>other b=9", [None, Some(1)]),
+        ("v@10.0.0.2 a=5>other b=8", [None, None]),
+    ] {
+        let newcomer = UsageIds { is_tentative: true, ..history(&[edited], 2) };
+        let adopted = adopt(&newcomer, &PeerIds::new(&peer));
+        assert_eq!(origins(&peer, &adopted), expected, "{edited}");
+        for ids in [newcomer, adopted] {
+            assert!(!adopt(&peer, &PeerIds::new(&ids)).needs_rebuild, "{edited}");
+        }
+    }
+}
+
+#[test]
+fn response_to_a_peer_is_smaller_than_one_mebibyte() {
+    let list = history(&["w@0.0.0.0 a=5"], 1_800_000_000_000).lists[0];
+    let ids = UsageIds { lists: vec![list; 20_000].into(), ..UsageIds::default() };
+    assert!(serde_json::to_vec(&PeerIds::new(&ids)).unwrap().len() < 1 << 20);
 }
 
 #[test]
