@@ -57,6 +57,21 @@ async fn former_primary_is_no_successor_until_it_was_read_only() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn failback_works_although_no_check_saw_the_former_primary_read_only() {
+    for size in [1, 3] {
+        let (nodes, old, new, _dir) = start(size, MYSQL, [writable(), read_only()]).await;
+        new.wait_for_more_checks(&nodes).await;
+        stop(&old, &nodes).await;
+        set_writable(&new, true, &nodes).await;
+        new.wait_until_active(&nodes).await;
+        new.wait_for_more_checks(&nodes).await;
+        set_writable(&new, false, &nodes).await;
+        set_writable(&old, true, &nodes).await;
+        old.wait_until_active(&nodes).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn former_primary_that_returns_while_its_successor_is_down_stays_unused() {
     for size in [1, 3] {
         let (nodes, old, new, _dir) = start(size, MYSQL, [writable(), read_only()]).await;

@@ -11,10 +11,10 @@ pub type WriterMarks = HashMap<u64, WriterMark>;
 /// How a server came to be writable beside the active one. A greater mark replaces a lesser one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum WriterMark {
-    /// The server was promoted, or has been writable since its first check. A switchover may have
-    /// begun.
+    /// The server was promoted, has been writable since its first check, or was replaced while it
+    /// was down. A switchover to it may follow.
     Concurrent,
-    /// The server has had an outage. If it is writable, it has probably booted without `read_only`.
+    /// The server was writable after an outage, so it has probably booted without `read_only`.
     Returned,
 }
 
@@ -41,8 +41,9 @@ impl Server<'_> {
         }
         let incumbent = incumbent?.history.writable;
         // The former primary may return while its successor is down, and would show no overlap then.
+        // The lesser mark allows a failback that is too quick for a check to see it read-only.
         if incumbent.has_just_replaced(history) {
-            return Some(MarkChange::Set(WriterMark::Returned));
+            return Some(MarkChange::Set(WriterMark::Concurrent));
         }
         if !history.period?.overlaps(incumbent.period?) {
             return None;
