@@ -108,6 +108,8 @@ fn renewal(certificate: &Certificate, now: f64) -> String {
         _ if certificate.source != CertificateSource::Acme => return "manual".to_owned(),
         Some(next) => format!("in {}", humanize::seconds(next - now)),
         None if certificate.ordering => "in progress".to_owned(),
+        // A retry that is due may still wait for the order budget.
+        None if certificate.error.is_some() => "queued".to_owned(),
         None => "now".to_owned(),
     };
     match &certificate.error {
