@@ -182,7 +182,9 @@ fn hide(edits: &mut Value, scope: &Scope<'_>, output: &mut Output) {
     let is_hidden = |name: &str| {
         !scope.all("proxy_pass_header").iter().any(|pass| pass.arg(0).eq_ignore_ascii_case(name))
     };
-    for name in HIDDEN.into_iter().filter(|name| is_hidden(name)) {
+    // nginx follows `X-Accel-Redirect` even if it may pass the header. Removing it causes an error
+    // instead of an empty response.
+    for name in HIDDEN.into_iter().filter(|name| is_hidden(name) || *name == "X-Accel-Redirect") {
         HeaderEdit::Remove.apply(name, edits);
     }
     for hide in scope.all("proxy_hide_header") {

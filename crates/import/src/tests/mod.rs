@@ -307,6 +307,12 @@ fn request_uri_in_proxy_pass_overrides_a_rewrite() {
 }
 
 #[test]
+fn accel_redirect_is_removed_despite_proxy_pass_header() {
+    let text = "location / { proxy_pass_header X-Accel-Redirect; proxy_pass http://app; }";
+    assert!(active(&from_nginx(text).yaml).to_lowercase().contains("x-accel-redirect"));
+}
+
+#[test]
 fn proxy_pass_header_cancels_proxy_hide_header() {
     let text = "proxy_hide_header X-C; proxy_hide_header X-B; location / { proxy_pass_header x-c; proxy_pass http://app; }";
     let yaml = complete(nginx::import, text);
