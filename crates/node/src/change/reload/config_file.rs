@@ -142,7 +142,7 @@ impl Reloader {
                               after a restart; restart the node, or keep its rules until then";
                 return self.reject_reload(&reason);
             }
-            return self.apply_loaded(plan, &warnings, path).await;
+            return Box::pin(self.apply_loaded(plan, &warnings, path)).await;
         };
         if shared.would_lose_rules(&plan) {
             let reason = "the file has no rules, and this node has no shared configuration yet; \
@@ -150,7 +150,7 @@ impl Reloader {
             return self.reject_reload(&reason);
         }
         let outcome = match shared.with_active_rules(&plan) {
-            Ok(combined) => self.apply_loaded(combined, &warnings, path).await,
+            Ok(combined) => Box::pin(self.apply_loaded(combined, &warnings, path)).await,
             Err(errors) => self.reject_reload(&errors),
         };
         if outcome != ReloadOutcome::Rejected {
