@@ -31,6 +31,13 @@ pub struct PreviousLimits<'a> {
     list_of: HashMap<LimitId, LimitId>,
 }
 
+impl PreviousLimits<'_> {
+    /// Makes each list continue only the list with its ID. An edit can give a name to another route.
+    pub fn ignore_names(&mut self) {
+        self.list_of.clear();
+    }
+}
+
 impl<'a> FromIterator<&'a Arc<RequestLimit>> for PreviousLimits<'a> {
     fn from_iter<T: IntoIterator<Item = &'a Arc<RequestLimit>>>(limits: T) -> Self {
         let mut previous = PreviousLimits::default();

@@ -51,12 +51,19 @@ impl<'a> LimitBuilder<'a> {
         let requests = http.flat_map(|http| http.limits());
         let connections = previous.rules.iter().filter_map(|rule| rule.limiter.as_ref());
         // Usage under another salt cannot be continued.
+        let mut requests: PreviousLimits<'a> =
+            requests.filter(|limit| limit.limiter().salt() == salt).collect();
+        let has_new_ids = deps.usage_ids().needs_rebuild;
+        // Only a list that adopts the ID of a peer must find its limiters by name.
+        if !has_new_ids {
+            requests.ignore_names();
+        }
         LimitBuilder {
-            has_new_ids: deps.usage_ids().needs_rebuild,
+            has_new_ids,
             ids: ListIds::new(&ids),
             salt,
             secret: deps.secret,
-            requests: requests.filter(|limit| limit.limiter().salt() == salt).collect(),
+            requests,
             connections: connections
                 .filter(|limiter| limiter.salt() == salt)
                 .map(|limiter| (limiter.plan().id, limiter))
