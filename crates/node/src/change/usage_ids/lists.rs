@@ -43,6 +43,11 @@ pub(super) fn describe(rules: &RuleSet) -> Vec<List<'_>> {
     lists
 }
 
+/// Whether `list` applies to all hosts and paths of its rule.
+pub(super) fn is_rule_wide(list: &ListTraits) -> bool {
+    list.path == request_hash(&RouteMatch::default(), &[])
+}
+
 fn connection_list(rule: &RuleSpec) -> Option<List<'_>> {
     let (limit, clients) = (rule.rate_limit.as_ref()?, &rule.limit_clients);
     let (is_udp, geo_key) = (rule.udp.is_some(), clients.geo_key.map(|key| key.name()));

@@ -9,7 +9,7 @@ use tidegate_limits::cluster_api::LimitIdentity;
 use tidegate_limits::request_limits::list_identities;
 use tidegate_limits::usage_ids::{ListId, ListTraits, UsageIds};
 
-use super::lists::{List, describe};
+use super::lists::{List, describe, is_rule_wide};
 use crate::change::matching::unique_pairs;
 
 /// Maximum number of removed lists whose ID is remembered.
@@ -82,6 +82,7 @@ pub(super) fn find_predecessors<'a>(
     }
     pairing.pair_in_order(|list| (list.keys, list.quotas, list.clients));
     pairing.pair_in_order(|list| (list.keys, list.quotas, list.backends, list.port));
+    pairing.pair_moved();
     pairing.found
 }
 
@@ -122,6 +123,17 @@ impl Pairing<'_, '_> {
         let (removed, added) = self.unpaired();
         for ((old, _), (new, _)) in unique_pairs(&removed, &added, |(_, traits)| key(&traits)) {
             self.found[new] = self.old[old].take();
+        }
+    }
+
+    /// Pairs a route's list with the list of a rule or shared limit that its quotas move to or from.
+    fn pair_moved(&mut self) {
+        let (removed, added) = self.unpaired();
+        let key = |(_, list): Unpaired| (list.keys, list.quotas, list.port);
+        for ((old, before), (new, after)) in unique_pairs(&removed, &added, key) {
+            if is_rule_wide(&before) || is_rule_wide(&after) {
+                self.found[new] = self.old[old].take();
+            }
         }
     }
 
