@@ -83,6 +83,8 @@ pub(super) fn find_predecessors<'a>(
     pairing.pair_in_order(|list| (list.keys, list.quotas, list.clients));
     pairing.pair_in_order(|list| (list.keys, list.quotas, list.backends, list.port));
     pairing.pair_moved();
+    // The edit may also add a limit with another key. Each limit then continues its own counter.
+    pairing.pair_unique(|list| (list.path, list.backends, list.port));
     pairing.found
 }
 

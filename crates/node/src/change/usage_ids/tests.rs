@@ -88,6 +88,18 @@ fn unchanged_route_keeps_its_id_when_another_route_takes_its_name() {
 }
 
 #[test]
+fn renamed_list_keeps_its_id_when_its_set_of_keys_changes() {
+    let mut old = history(&["w@0.0.0.0 a=5"], 0);
+    let mut list = old.lists[0];
+    list.traits.keys ^= 1;
+    old.lists = [list].into();
+    for (edited, expected) in [("w@0.0.0.0 GET:a=5", Some(0)), ("w@0.0.0.0 b=5", None)] {
+        let new = follow_edit(&old, &plan(edited).rules, 0);
+        assert_eq!(origins(&old, &new), [expected], "{edited}");
+    }
+}
+
+#[test]
 fn list_that_takes_the_name_of_a_removed_list_keeps_its_id() {
     let edits = ["w@0.0.0.0 p~a=5 t~b=9", "w@0.0.0.0 q~a=5 t~b=9", "w@0.0.0.0 t~b=9"];
     let old = history(&edits, 0);
