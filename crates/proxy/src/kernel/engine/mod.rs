@@ -201,6 +201,13 @@ impl Engine {
         if batch.dropped > 0 {
             self.link.dropped_packets.fetch_add(std::mem::take(&mut batch.dropped), Relaxed);
         }
+        // An ICMP error does not name its backend. All of a flow's errors in one batch predate the
+        // retry that the first error causes, so they must not count against the next backend.
+        let mut unreachable = BTreeSet::new();
+        batch.events.retain(|event| match event {
+            Event::Unreachable(key) => unreachable.insert(*key),
+            _ => true,
+        });
         batch
     }
 

@@ -37,6 +37,17 @@ fn refused_first_datagram_goes_to_the_next_backend() {
 }
 
 #[test]
+fn next_backend_is_not_blamed_for_a_burst_of_refused_datagrams() {
+    let mut bench = Bench::new(udp_rule());
+    assert_eq!(bench.send(udp(1, 1)), Some(backend(0)));
+    for _ in 0..3 {
+        bench.kernel().refuse(udp(1, 1));
+    }
+    bench.turn();
+    assert_eq!((bench.backend_of(udp(1, 1)), bench.connect_failures()), (Some(backend(1)), 1));
+}
+
+#[test]
 fn only_flows_that_may_be_forged_are_evicted() {
     let plan = UdpPlan { max_flows: 2, ..UdpPlan::default() };
     let mut bench = Bench::new(RuleSpec { udp: Some(plan), ..udp_rule() });
