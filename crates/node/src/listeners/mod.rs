@@ -348,6 +348,7 @@ mod tests {
 
     use futures_util::FutureExt as _;
     use tidegate_base::common::drain_signal;
+    use tidegate_test_support::wait::block_until;
 
     use super::*;
 
@@ -363,6 +364,10 @@ mod tests {
             std::future::pending()
         }));
         assert!(serving.as_mut().now_or_never().is_none());
-        assert!(TcpStream::connect(address).is_err());
+        // A process that another test is spawning has a copy of the socket until its `exec`.
+        block_until("the port is closed", || {
+            TcpStream::connect(address)
+                .is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
+        });
     }
 }
