@@ -162,7 +162,7 @@ impl Cluster {
 
     /// Whether any other node is an active member.
     pub fn has_active_peer(&self) -> bool {
-        self.members().iter().any(|member| !member.is_local && member.state.is_active())
+        self.members().iter().any(|member| member.is_live_peer())
     }
 
     /// Returns failed peers, and configured peers that are not members.

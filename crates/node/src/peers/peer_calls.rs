@@ -251,7 +251,7 @@ impl PeerClient {
     ) -> Vec<PeerResponse> {
         let members = self.cluster.as_deref().map(Cluster::members).unwrap_or_default();
         let mut peers = Vec::from_iter(members.iter());
-        peers.retain(|member| !member.is_local && member.state.is_active());
+        peers.retain(|member| member.is_live_peer());
         if !fanout::is_large(peers.len()) {
             return self.call_peers(None, query).await;
         }
@@ -265,7 +265,7 @@ impl PeerClient {
     /// The number of live peers.
     pub(crate) fn peer_count(&self) -> usize {
         let members = self.cluster.as_deref().map(Cluster::members).unwrap_or_default();
-        members.iter().filter(|member| !member.is_local && member.state.is_active()).count()
+        members.iter().filter(|member| member.is_live_peer()).count()
     }
 
     /// Queries one peer. An error is a phrase to display after the peer's name.

@@ -98,6 +98,13 @@ pub struct MemberView {
     pub since: Instant,
 }
 
+impl MemberView {
+    /// Whether the member is another node that is alive or suspect.
+    pub fn is_live_peer(&self) -> bool {
+        !self.is_local && self.state.is_active()
+    }
+}
+
 /// This node's connectivity to an active peer.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Contact {

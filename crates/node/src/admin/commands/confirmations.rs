@@ -129,7 +129,7 @@ impl Confirmations {
 
     fn active_peers(&self) -> Vec<NodeName> {
         let members = self.cluster.members();
-        let peers = members.iter().filter(|member| !member.is_local && member.state.is_active());
+        let peers = members.iter().filter(|member| member.is_live_peer());
         peers.map(|peer| peer.name.clone()).collect()
     }
 }

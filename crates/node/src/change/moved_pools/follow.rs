@@ -329,8 +329,7 @@ impl MovedPools {
     fn has_differing_peer(&self) -> bool {
         let Some(cluster) = &self.node.cluster else { return false };
         let (members, plan) = (cluster.members(), self.node.config.plan());
-        let mut peers =
-            members.iter().filter(|member| !member.is_local && member.state.is_active());
+        let mut peers = members.iter().filter(|member| member.is_live_peer());
         peers.any(|peer| peer.config_digest != plan.digest)
     }
 
@@ -338,7 +337,7 @@ impl MovedPools {
     fn peer_digests(&self) -> BTreeSet<String> {
         let members =
             self.node.cluster.as_deref().map(|cluster| cluster.members()).unwrap_or_default();
-        let peers = members.iter().filter(|member| !member.is_local && member.state.is_active());
+        let peers = members.iter().filter(|member| member.is_live_peer());
         peers.map(|peer| peer.config_digest.clone()).collect()
     }
 

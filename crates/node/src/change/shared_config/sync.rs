@@ -172,7 +172,7 @@ impl Replicator {
             let replica = self.shared.replica.lock();
             (replica.is_confirmed(), replica.pending().map(|(revision, _)| revision.coordinator))
         };
-        let peers = members.iter().filter(|member| !member.is_local && member.state.is_active());
+        let peers = members.iter().filter(|member| member.is_live_peer());
         let peers: Vec<_> = peers.collect();
         let targets: Vec<&MemberView> =
             match members.iter().find(|m| Some(m.node_id) == coordinator) {
@@ -287,7 +287,7 @@ impl Replicator {
             revisions.filter(|r| !self.shared.store.has_payload(&r.digest)).collect();
         let Some(revision) = missing.choose(&mut rand::rng()).copied() else { return false };
         let mut peers = self.replicating_members();
-        peers.retain(|member| !member.is_local && member.state.is_active());
+        peers.retain(|member| member.is_live_peer());
         let source = peers.choose(&mut rand::rng());
         if let Some(source) = source {
             self.copy_payload(source, &revision.digest).await;

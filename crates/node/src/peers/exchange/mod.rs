@@ -88,7 +88,7 @@ async fn run<S: Exchange>(node: Weak<NodeHandles>, weak: Weak<S>, digest: Arc<Se
         let members = ByAddress(cluster.members());
         if known_members.as_ref() != Some(&members) {
             let mut peers = members.0.to_vec();
-            peers.retain(|member| !member.is_local && member.state.is_active());
+            peers.retain(|member| member.is_live_peer());
             service.retain_peers(&peers);
             schedule.set_peers(peers);
             known_members = Some(members);

@@ -136,7 +136,7 @@ impl Context {
             .and_then(|service| Some(service.node.cluster.as_deref()?.members()));
         let members = members.unwrap_or_default();
         let local = members.iter().find(|member| member.is_local);
-        let peers = members.iter().filter(|member| !member.is_local && member.state.is_active());
+        let peers = members.iter().filter(|member| member.is_live_peer());
         (local.map_or(NodeId(0), |member| member.node_id), peers.cloned().collect())
     }
 

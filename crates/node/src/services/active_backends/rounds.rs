@@ -79,7 +79,7 @@ impl ActiveBackends {
     pub(super) fn connected_peers(&self) -> Vec<NodeName> {
         let Some(cluster) = &self.deps.node.cluster else { return Vec::new() };
         let members = cluster.members();
-        let peers = members.iter().filter(|member| !member.is_local && member.state.is_active());
+        let peers = members.iter().filter(|member| member.is_live_peer());
         peers.map(|member| member.name.clone()).collect()
     }
 

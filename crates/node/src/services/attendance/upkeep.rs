@@ -224,7 +224,7 @@ impl Attendance {
 /// How long the node `local` leaves an expired node to its peers. Forgetting it takes a query to
 /// every peer, so the nodes of a large cluster take turns.
 fn expiry_delay(local: NodeId, members: &[MemberView]) -> Duration {
-    let peers = members.iter().filter(|member| !member.is_local && member.state.is_active());
+    let peers = members.iter().filter(|member| member.is_live_peer());
     if !fanout::is_large(peers.clone().count()) {
         return Duration::ZERO;
     }

@@ -55,7 +55,7 @@ impl KeyComparison {
 
     fn peers_with_several_keys(&self) -> Vec<MemberView> {
         let members = self.node.cluster.as_deref().map(Cluster::members).unwrap_or_default();
-        let peers = members.iter().filter(|member| !member.is_local && member.state.is_active());
+        let peers = members.iter().filter(|member| member.is_live_peer());
         peers.filter(|peer| peer.keys.len() > 1).cloned().collect()
     }
 

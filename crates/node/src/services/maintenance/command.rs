@@ -176,7 +176,7 @@ impl MaintenanceControl {
         let members = cluster.members();
         let mut queries = FuturesUnordered::new();
         for member in members.iter() {
-            if !member.is_local && member.state.is_active() {
+            if member.is_live_peer() {
                 queries
                     .push(self.node.peers.query_peer::<bool>(&member.name, &PeerQuery::StaysReady));
             }

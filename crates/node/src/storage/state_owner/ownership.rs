@@ -240,5 +240,5 @@ impl LocalNode {
 }
 
 fn has_active_peer(members: &[MemberView]) -> bool {
-    members.iter().any(|member| !member.is_local && member.state.is_active())
+    members.iter().any(|member| member.is_live_peer())
 }

@@ -141,7 +141,7 @@ impl OwnerService {
 
     fn active_peers(&self) -> Vec<MemberView> {
         let members = self.cluster.members();
-        let peers = members.iter().filter(|member| !member.is_local && member.state.is_active());
+        let peers = members.iter().filter(|member| member.is_live_peer());
         peers.cloned().collect()
     }
 }
