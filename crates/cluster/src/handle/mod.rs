@@ -165,6 +165,13 @@ impl Cluster {
         self.members().iter().any(|member| member.is_live_peer())
     }
 
+    /// Returns the names of the other active members.
+    pub fn active_peer_names(&self) -> Vec<NodeName> {
+        let members = self.members();
+        let peers = members.iter().filter(|member| member.is_live_peer());
+        peers.map(|peer| peer.name.clone()).collect()
+    }
+
     /// Returns failed peers, and configured peers that are not members.
     pub fn absent_peers(&self) -> Vec<AbsentPeer> {
         let mut peers = self.status.absent_peers.lock().clone();

@@ -59,7 +59,7 @@ impl Confirmations {
         if let Ok(Ok(unconfirmed)) = timeout(TOTAL_TIMEOUT, receiver).await {
             return unconfirmed;
         }
-        let peers = self.active_peers();
+        let peers = self.cluster.active_peer_names();
         peers.iter().map(|peer| (peer.to_string(), "was not queried in time".to_owned())).collect()
     }
 
@@ -96,7 +96,7 @@ impl Confirmations {
         query: Vec<u8>,
         probe: &mut Option<JoinHandle<()>>,
     ) -> Unconfirmed {
-        let mut peers = self.active_peers();
+        let mut peers = self.cluster.active_peer_names();
         let mut unconfirmed = self.failures.lock().current(time::now());
         unconfirmed.retain(|name, _| peers.iter().any(|peer| *peer.0 == **name));
         if unconfirmed.is_empty() {
@@ -125,12 +125,6 @@ impl Confirmations {
         let unconfirmed: Unconfirmed = responses.iter().filter_map(failure).collect();
         self.failures.lock().record_call(peer, unconfirmed.clone(), time::now());
         unconfirmed
-    }
-
-    fn active_peers(&self) -> Vec<NodeName> {
-        let members = self.cluster.members();
-        let peers = members.iter().filter(|member| member.is_live_peer());
-        peers.map(|peer| peer.name.clone()).collect()
     }
 }
 

@@ -49,7 +49,7 @@ impl MemberList {
         // A failed process may have a successor with the same node ID, whose round-trip time is not its
         // own.
         let round_trip = |member: &MemberView| {
-            if member.is_local || !member.state.is_active() {
+            if !member.is_live_peer() {
                 return None;
             }
             round_trips.get(&member.node_id)

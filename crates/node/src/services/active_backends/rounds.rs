@@ -78,9 +78,7 @@ impl ActiveBackends {
 
     pub(super) fn connected_peers(&self) -> Vec<NodeName> {
         let Some(cluster) = &self.deps.node.cluster else { return Vec::new() };
-        let members = cluster.members();
-        let peers = members.iter().filter(|member| member.is_live_peer());
-        peers.map(|member| member.name.clone()).collect()
+        cluster.active_peer_names()
     }
 
     /// Fetches the report of `peer`, and requests another round.

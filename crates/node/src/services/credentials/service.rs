@@ -94,7 +94,7 @@ impl CredentialService {
         let mut peers = self.peers.lock();
         let mut previous = std::mem::take(&mut *peers);
         for member in cluster.members().iter() {
-            if member.is_local || !member.state.is_active() {
+            if !member.is_live_peer() {
                 continue;
             }
             let actor = Actor { node: member.node_id, boot: member.boot_id };
