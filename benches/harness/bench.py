@@ -210,7 +210,8 @@ def main(
     before = arguments.before.resolve() if accepts_before and arguments.before else None
     print("| Measurement | Result | Target |\n| --- | ---: | --- |", flush=True)
     missed = []
-    for name in arguments.cases:
+    # A case may depend on running last, so the command line does not set the order.
+    for name in sorted(arguments.cases, key=list(cases).index):
         with tempfile.TemporaryDirectory() as directory, contextlib.ExitStack() as stack:
             bench = Bench(
                 binary, arguments.rounds, arguments.seconds, Path(directory), stack, before, sizes
