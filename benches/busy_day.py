@@ -5,7 +5,7 @@ All setups of a scenario run concurrently. Each setup has its own backends, and 
 seeded, open-loop requests. docs/internals/benchmarks.md explains the columns.
 
 Needs root, Python 3.11, haproxy, nginx with its stream module, ip, ss and unshare. The `mobile-*`
-and `*-gunicorn` scenarios also need gunicorn. The script enters its own network namespace.
+scenarios also need gunicorn. The script enters its own network namespace.
 """
 
 import argparse
@@ -136,7 +136,7 @@ def main() -> None:
     if options.binary is None or not options.binary.is_file():
         parser.error("pass the path of a tidegate binary")
     if any(scenario.gunicorn for scenario in scenarios) and not shutil.which("gunicorn"):
-        parser.error("the mobile-* and *-gunicorn scenarios need gunicorn")
+        parser.error("the mobile-* scenarios need gunicorn")
     enter_network_namespace()
     prepare_process()
     results = []

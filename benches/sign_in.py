@@ -15,7 +15,6 @@ and wrk.
 
 import contextlib
 import functools
-import json
 import random
 import secrets
 import statistics
@@ -83,9 +82,6 @@ class Provider(Handler):
             refresh_token=secrets.token_urlsafe(),
             id_token=sign(self.server, self.groups, form["code"]),
         )
-
-    def send_json(self, **members: object) -> None:
-        self.stream("application/json", [json.dumps(members).encode()])
 
 
 def issuer_of(api: Api) -> str:

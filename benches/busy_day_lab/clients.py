@@ -50,9 +50,9 @@ class Clients:
 class Exchange:
     """Sends one request, and records its outcome."""
 
-    def __init__(self, clients: Clients, request: Request, attempt: int = 1) -> None:
+    def __init__(self, clients: Clients, request: Request) -> None:
         self.clients, self.reactor = clients, clients.reactor
-        self.request, self.flow, self.attempt = request, request.flow, attempt
+        self.request, self.flow = request, request.flow
         self.start, self.connection = monotonic(), clients.connect(request)
         self.head, self.head_at, self.unread, self.is_done = "", 0.0, 0, False
 
@@ -101,11 +101,8 @@ class Exchange:
             return
         self.is_done, latency = True, monotonic() - self.start
         status = "timeout" if latency > self.flow.deadline else status
-        if status != "200" and self.attempt < self.flow.attempts:
-            Exchange(self.clients, self.request, self.attempt + 1).send()
-        else:
-            backend = header(self.head, "x-backend")
-            self.clients.outcomes.append(Outcome(self.request, status, latency, backend))
+        backend = header(self.head, "x-backend")
+        self.clients.outcomes.append(Outcome(self.request, status, latency, backend))
         self.reactor.unwatch(self.connection)
         if status == "200" and self.flow.keeps_alive and header(self.head, "connection") != "close":
             self.clients.idle[self.request.client].append(self.connection)

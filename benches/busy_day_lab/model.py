@@ -37,7 +37,6 @@ class Flow(NamedTuple):
     transfer_time: float = 0
     streams_for: float = 0  # The response ends this long after its headers.
     is_websocket: bool = False
-    attempts: int = 1  # A failed request is sent again immediately.
     roams: bool = False  # The requests of one client reach all nodes.
 
 

@@ -167,19 +167,6 @@ def find(name: str) -> Scenario:
     return next(scenario for scenario in SCENARIOS if scenario.name == name)
 
 
-def with_gunicorn(name: str) -> Scenario:
-    description = f"{name} with gunicorn sync workers"
-    return find(name)._replace(name=f"{name}-gunicorn", description=description, gunicorn="tcp")
-
-
-def with_retries(name: str) -> Scenario:
-    return find(name)._replace(
-        name=f"{name}-retries",
-        description=f"{name}, but clients make three attempts",
-        flows=[flow._replace(attempts=3) for flow in find(name).flows],
-    )
-
-
 def with_spare_capacity(name: str, description: str, *flows: Flow) -> Scenario:
     """The backends never queue, so a limit can only do harm."""
     backends = [BackendSpec(1000)] * 2
@@ -191,8 +178,6 @@ SOCKETS = POLLS._replace(
     name="sockets", mean=0.005, streams_for=15, is_websocket=True, keeps_alive=False
 )
 SCENARIOS += [
-    *map(with_gunicorn, ["overload", "crawler"]),
-    *map(with_retries, ["overload", "crawler"]),
     find("tenant")._replace(
         name="tenant-roaming",
         description="tenant, but its requests reach all nodes",

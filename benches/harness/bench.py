@@ -38,7 +38,6 @@ class Bench:
     seconds: int
     directory: Path
     stack: contextlib.ExitStack
-    before: Path | None = None
     sizes: tuple[int, ...] = ()
 
     def write(self, name: str, text: str) -> Path:
@@ -183,7 +182,6 @@ def main(
     description: str | None,
     cases: Mapping[str, Callable[[Bench], Iterator[Row]]],
     rounds: int = 7,
-    accepts_before: bool = False,
     accepts_check: bool = False,
     sizes: tuple[int, ...] = (),
 ) -> None:
@@ -194,8 +192,6 @@ def main(
     parser.add_argument("--cases", "--only", nargs="+", choices=list(cases), default=list(cases))
     parser.add_argument("--rounds", type=int, default=rounds, help="the rounds of a CPU comparison")
     parser.add_argument("--seconds", type=int, default=1, help="the load per proxy and round")
-    if accepts_before:
-        parser.add_argument("--before", type=Path, help="an older binary to compare with")
     if accepts_check:
         parser.add_argument("--check", action="store_true", help="fail if a target is missed")
     if sizes:
@@ -207,15 +203,12 @@ def main(
         sizes = tuple(arguments.sizes)
     prepare_process()
     binary = arguments.binary.resolve()
-    before = arguments.before.resolve() if accepts_before and arguments.before else None
     print("| Measurement | Result | Target |\n| --- | ---: | --- |", flush=True)
     missed = []
     # A case may depend on running last, so the command line does not set the order.
     for name in sorted(arguments.cases, key=list(cases).index):
         with tempfile.TemporaryDirectory() as directory, contextlib.ExitStack() as stack:
-            bench = Bench(
-                binary, arguments.rounds, arguments.seconds, Path(directory), stack, before, sizes
-            )
+            bench = Bench(binary, arguments.rounds, arguments.seconds, Path(directory), stack, sizes)
             for row in cases[name](bench):
                 print(f"| {row.name} | {row.result} | {row.target} |", flush=True)
                 if row.misses_target:

@@ -1,5 +1,5 @@
-//! Prints the figures in docs/internals/benchmarks.md. The sizes come from the environment, and the
-//! defaults are small enough for every test run. No duration is asserted.
+//! Prints the duration of applies. The sizes come from the environment, and the defaults are small
+//! enough for every test run. No duration is asserted.
 
 use std::fmt::Write as _;
 use std::time::{Duration, Instant};
