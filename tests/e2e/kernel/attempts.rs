@@ -3,7 +3,7 @@
 use std::io::ErrorKind;
 
 use super::REQUIREMENTS;
-use super::lab::{Lab, PORT, address, node_address};
+use super::lab::{Lab, PORT, address, as_proxy, node_address};
 use super::nftables::filter_input;
 use crate::harness::acquire_permit;
 
@@ -101,4 +101,22 @@ fn udp_flow_leaves_a_backend_whose_port_is_closed() {
         assert_eq!(lab.udp(target).query().unwrap().backend.ip(), lab.backends[1].v4);
     }
     assert!(lab.metric(0, "dns", "tidegate_backend_connect_failures_total") >= 1);
+}
+
+#[test]
+#[ignore = "needs root, iproute2 and nftables"]
+fn udp_flows_avoid_a_closed_port_whose_icmp_errors_are_rate_limited() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    for is_proxy in [false, true] {
+        let (mut lab, target) = (Lab::ethernet(1), node_address(0, 5000));
+        // Linux sends errors at this rate after a burst of six.
+        let reject = format!("udp dport {PORT} limit rate 1/second burst 1 packets reject");
+        filter_input(&lab.backends[0].host, &format!("{reject}; udp dport {PORT} drop"));
+        let rule = lab.rule("dns", target, &format!("{UNCHECKED}, protocol: udp"));
+        lab.start(&[if is_proxy { as_proxy(&rule) } else { rule }]);
+        lab.wait("the backend is ejected", || {
+            assert_eq!(lab.udp(target).query().unwrap().backend.ip(), lab.backends[1].v4);
+            lab.metric(0, "dns", "tidegate_backend_ejections_total") > 0
+        });
+    }
 }

@@ -28,8 +28,9 @@ async fn consistent_hash_keeps_all_flows_of_an_address_on_one_backend() {
 #[tokio::test]
 async fn refused_datagrams_are_retried_and_eject_the_backend() {
     for udp in ["responses: 1", "responses: 0", "responses: 0, balance_each: datagram"] {
-        let pool = "backends: [$CLOSED, $A], balance: round_robin, outlier: { eject_for: 2m }";
-        let fixture = Fixture::start(&format!("{pool}, udp: {{ {udp} }}")).await;
+        let pool = "backends: [$CLOSED, $A], balance: round_robin";
+        let outlier = "outlier: { failures: 5, eject_for: 2m }";
+        let fixture = Fixture::start(&format!("{pool}, {outlier}, udp: {{ {udp} }}")).await;
         for number in 0..20 {
             fixture.send(&fixture.client().await, &[number]).await;
         }

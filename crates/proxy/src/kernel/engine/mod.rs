@@ -5,12 +5,13 @@
 
 mod rejections;
 mod reporting;
+mod retry;
 mod tcp;
 mod transfer;
 mod udp;
 mod upkeep;
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;
 use std::hash::{BuildHasher as _, RandomState};
 use std::net::IpAddr;
@@ -22,7 +23,7 @@ use std::time::{Duration, Instant};
 use tidegate_base::common::RuleName;
 use tidegate_netfilter::{Batch, CreateError, Event, FlowKey, Packet, Protocol};
 
-use self::udp::Retry;
+use self::retry::Retry;
 use super::edge::{Disposal, Edge, Kernel};
 use super::flow::Flow;
 use super::routes::{Routes, RuleBackends, rule_for};
@@ -33,7 +34,7 @@ use crate::copies::FlowChange;
 use crate::rule::{Rule, Snapshot};
 use crate::udp::table::{FlowId, FlowTable, Stage};
 use crate::udp::wakeups::Wakeups;
-use crate::upstream::AttemptResult;
+use crate::upstream::{AttemptResult, DialError};
 use crate::worker::context::WorkerContext;
 use crate::worker::kernel_link::KernelLink;
 
@@ -73,6 +74,8 @@ pub(super) struct Engine {
     wakeups: Arc<Wakeups>,
     woken: Vec<FlowId>,
     retries: HashMap<FlowId, Retry>,
+    /// The UDP flows that try another backend in the next turn, with the error of the last backend.
+    refused: BTreeMap<FlowId, Option<DialError>>,
     journals: HashMap<IpAddr, Vec<FlowChange>>,
     /// The addresses whose first packets are dropped.
     paused: Vec<IpAddr>,
@@ -121,6 +124,7 @@ impl Engine {
             wakeups: Arc::default(),
             woken: Vec::new(),
             retries: HashMap::new(),
+            refused: BTreeMap::new(),
             journals: HashMap::new(),
             paused: Vec::new(),
             flood_lines: FloodLines::default(),
@@ -132,14 +136,18 @@ impl Engine {
         }
     }
 
-    /// Applies the pending events, one batch of packets and the timeouts. Returns whether more
-    /// packets may be waiting.
+    /// Applies the pending events, one batch of packets and the timeouts. Returns whether the next
+    /// turn should follow immediately.
     pub(super) fn turn(&mut self, now: Instant) -> bool {
         self.set_time(now);
+        let refused = Vec::from_iter(self.refused.keys().copied());
         let mut batch = self.receive();
         // Events come first, because a new packet may reuse the addresses of a flow that has ended.
         for event in batch.events.drain(..) {
             self.handle_event(event);
+        }
+        for id in refused {
+            self.retry_udp(id);
         }
         for id in std::mem::take(&mut self.woken) {
             self.drive(id);
@@ -151,7 +159,7 @@ impl Engine {
             self.maintain_flows();
         }
         self.flush();
-        let has_more = batch.more;
+        let has_more = batch.more || !self.refused.is_empty();
         self.batch = batch;
         has_more
     }
@@ -319,6 +327,7 @@ impl Engine {
         if !self.retries.is_empty() {
             self.retries.remove(&id);
         }
+        self.refused.remove(&id);
         let flow = self.flows.remove(id)?;
         self.opening_count -= usize::from(flow.opening.is_some());
         flow.rule.stats.kernel.flows.fetch_sub(1, Relaxed);

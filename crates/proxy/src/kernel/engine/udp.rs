@@ -3,13 +3,15 @@
 //! A flow that has left its backend has no entry, so its next datagram is queued again.
 
 use std::io;
+use std::slice;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use tidegate_base::common::BackendSocket;
 use tidegate_netfilter::{Event, FlowState, Packet};
 
+use super::retry::{MAX_RETRIES, RETRY_WINDOW, Retry};
 use super::{Engine, state_of};
 use crate::kernel::edge::{Disposal, Entry, Operation};
 use crate::kernel::flow::Flow;
@@ -23,20 +25,8 @@ use crate::udp::flow_admission::FlowAdmission;
 use crate::udp::table::FlowId;
 use crate::upstream::{DialError, FlowBackend};
 
-/// How long the first datagram is kept, in case its backend refuses it.
-const RETRY_WINDOW: Duration = Duration::from_secs(1);
-/// These two bound the memory of the kept datagrams to 8 MiB.
-const MAX_RETRIES: usize = 4096;
-const MAX_RETRY_SIZE: usize = 2048;
 /// Maximum number of flows that are examined to find one that may be evicted.
 const MAX_EVICTION_CANDIDATES: usize = 8;
-
-/// The first datagram of a flow, and the backends that have refused it.
-pub(super) struct Retry {
-    packet: Packet,
-    tried: Vec<BackendSocket>,
-    sent_at: Instant,
-}
 
 impl Engine {
     pub(super) fn start_udp(&mut self, packet: &Packet, rule: Arc<Rule>) {
@@ -48,7 +38,7 @@ impl Engine {
         flow.is_counted = true;
         flow.rule.stats.shard(self.worker.index).record_open();
         let id = self.insert(flow);
-        self.route(id, packet, Vec::new(), None);
+        self.route(id, slice::from_ref(packet), Vec::new(), None);
         if self.flows.get(id).is_some() {
             self.set_unverified(id, true);
         }
@@ -60,12 +50,23 @@ impl Engine {
         if self.flows[id].has_entry && self.now >= self.flows[id].selected_at.get() + RETRY_WINDOW {
             self.poll_flows(&[id]);
         }
-        match self.flows.get(id) {
-            None => return false,
-            Some(flow) if flow.has_entry => self.edge.dispose(packet, Disposal::Resend),
-            Some(_) => self.route(id, packet, Vec::new(), None),
+        let Some(flow) = self.flows.get(id) else { return false };
+        let is_kept = self.retries.get_mut(&id).is_some_and(|retry| retry.keep(packet));
+        if flow.has_entry {
+            self.edge.dispose(packet, Disposal::Resend);
+        } else if !self.refused.contains_key(&id) {
+            self.route(id, slice::from_ref(packet), Vec::new(), None);
+        } else if !is_kept {
+            self.count_drop(&flow.rule, DropReason::ConnectFailed);
         }
         true
+    }
+
+    /// Sends the kept datagrams of a refused flow to its next backend.
+    pub(super) fn retry_udp(&mut self, id: FlowId) {
+        let Some(error) = self.refused.remove(&id) else { return };
+        let Some(Retry { packets, tried, .. }) = self.retries.remove(&id) else { return };
+        self.route(id, &packets, tried, error);
     }
 
     pub(super) fn handle_udp_event(&mut self, id: FlowId, event: &Event) {
@@ -83,12 +84,14 @@ impl Engine {
     }
 
     /// Reports the traffic that a poll has found to the backend's health, and to the eviction order.
+    /// The traffic passed at an unknown time after `since`.
     pub(super) fn observe_datagrams(
         &mut self,
         id: FlowId,
         entry: &Entry,
         up: Amount,
         down: Amount,
+        since: Instant,
     ) {
         let flow = &self.flows[id];
         let counts = flow.rule.stats.udp().shard(self.worker.index);
@@ -101,7 +104,11 @@ impl Engine {
         if entry.state != FlowState::Closed
             && (down.packets > 0 || is_settled && (up.packets > 0 || flow.source.is_none()))
         {
-            self.report_delivery(id, entry, down.packets > 0);
+            // A response from before an ICMP error does not show that the backend has recovered.
+            let backend = flow.lease.as_ref().map(FlowBackend::of_lease);
+            let may_be_outdated =
+                backend.is_some_and(|backend| backend.has_icmp_error_since(since));
+            self.report_delivery(id, entry, down.packets > 0 && !may_be_outdated);
         }
         // Further datagrams also change the flow's rank.
         if self.flows[id].is_unverified && up.packets + down.packets > 0 {
@@ -212,26 +219,27 @@ impl Engine {
         false
     }
 
-    /// Selects a backend that is not in `tried`, and sends `packet` to it. Without one, the flow ends
+    /// Selects a backend that is not in `tried`, and sends `packets` to it. Without one, the flow ends
     /// with `last_error`.
     fn route(
         &mut self,
         id: FlowId,
-        packet: &Packet,
+        packets: &[Packet],
         mut tried: Vec<BackendSocket>,
         mut last_error: Option<DialError>,
     ) {
+        let [first, further @ ..] = packets else { return };
         let (rule, client) = (Arc::clone(&self.flows[id].rule), self.flows[id].client());
         let backends = self.backends_of(&rule);
         let plan = rule.pool.plan();
         while tried.len() < plan.failover.max_refusals(plan.connect_attempts) as usize {
             let excluded = [backends.unreachable_for(client.ip()), &tried].concat();
-            let mut selected = rule.pool.select_for_flow(client, &excluded, true);
+            let mut selected = rule.pool.select_for_flow(client, &excluded, true, self.now);
             if matches!(selected, Err(DialError::Full))
                 && self.flows[id].backend().is_none()
                 && self.evict(&rule)
             {
-                selected = rule.pool.select_for_flow(client, &excluded, true);
+                selected = rule.pool.select_for_flow(client, &excluded, true, self.now);
             }
             let (backend, lease) = match selected {
                 Ok(selected) => selected,
@@ -246,11 +254,13 @@ impl Engine {
             flow.attempts = flow.attempts.saturating_add(1);
             match self.new_entry(id) {
                 Ok(entry) => {
-                    self.edge.dispose(packet, Disposal::Admit(entry));
+                    self.edge.dispose(first, Disposal::Admit(entry));
+                    further.iter().for_each(|packet| self.edge.dispose(packet, Disposal::Resend));
                     self.flows[id].has_entry = true;
-                    if self.retries.len() < MAX_RETRIES && packet.size() <= MAX_RETRY_SIZE {
-                        self.retries
-                            .insert(id, Retry { packet: packet.clone(), tried, sent_at: self.now });
+                    if self.retries.len() < MAX_RETRIES
+                        && let Some(retry) = Retry::new(packets, tried, self.now)
+                    {
+                        self.retries.insert(id, retry);
                     }
                     return;
                 }
@@ -264,19 +274,22 @@ impl Engine {
         self.fail_udp(id, &last_error.unwrap_or(DialError::NoBackend));
     }
 
-    /// Leaves a backend that ICMP has reported as unreachable. A new flow tries the next backend.
+    /// Leaves a backend that ICMP has reported as unreachable. A new flow tries the next backend in the
+    /// next turn, which first reads the remaining errors from this backend.
     fn handle_unreachable(&mut self, id: FlowId) {
         let error = self.report_unreachable(id, io::Error::from_raw_os_error(libc::ECONNREFUSED));
-        let failed = self.flows[id].lease.as_ref().map(|lease| lease.address());
-        let Some(Retry { packet, mut tried, .. }) = self.retries.remove(&id) else {
+        let Some(retry) = self.retries.get_mut(&id) else {
             self.count_drop(&self.flows[id].rule, DropReason::ConnectFailed);
             return self.leave_backends(&[id]);
         };
-        // The datagram counts with its next entry.
-        self.edge.apply(Operation::Remove, &[packet.key]);
-        (self.flows[id].lease, self.flows[id].has_entry) = (None, false);
-        tried.extend(failed);
-        self.route(id, &packet, tried, error);
+        let flow = &mut self.flows[id];
+        retry.tried.extend(flow.lease.take().map(|lease| lease.address()));
+        // The datagrams must not expire before the next turn.
+        retry.sent_at = self.now;
+        // The datagrams count with their next entry.
+        self.edge.apply(Operation::Remove, &[flow.key()]);
+        flow.has_entry = false;
+        self.refused.insert(id, error);
     }
 
     /// Counts `error` against the flow's backend, unless the flow uses another port.

@@ -117,12 +117,13 @@ impl Engine {
         let flow = &mut self.flows[id];
         let up = flow.up.update(entry.from_client, flow.headers);
         let down = flow.down.update(entry.from_backend, flow.headers);
+        let was_active_at = flow.active_at.get();
         if up.packets + down.packets > 0 {
             flow.active_at = self.now.into();
         }
         flow.rule.stats.shard(self.worker.index).record_bytes(up.bytes, down.bytes);
         if flow.is_udp() {
-            return self.observe_datagrams(id, entry, up, down);
+            return self.observe_datagrams(id, entry, up, down, was_active_at);
         }
         if down.bytes > 0
             && let Some(lease) = &flow.lease

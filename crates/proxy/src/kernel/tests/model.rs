@@ -27,6 +27,8 @@ pub(super) struct Model {
     pub(super) is_full: bool,
     /// Whether the backends accept the connections of the node itself.
     pub(super) accepts_node: bool,
+    /// The events that arrive while the engine handles its next batch.
+    pub(super) events_after_next_read: Vec<Event>,
     queue: Vec<Packet>,
     events: Vec<Event>,
     buffered: Vec<(Packet, Disposal)>,
@@ -58,6 +60,11 @@ impl Model {
     /// The client completes the handshake.
     pub(super) fn acknowledge(&mut self, key: FlowKey) {
         self.change(key, &[FlowState::Answered], FlowState::Established, None);
+    }
+
+    /// Queues a packet that arrived before its flow's entry existed.
+    pub(super) fn queue_late(&mut self, key: FlowKey) {
+        self.queue.push(packet(key));
     }
 
     /// The backend's port is closed.
@@ -161,6 +168,7 @@ impl Kernel for Rc<RefCell<Model>> {
         let mut model = self.borrow_mut();
         batch.packets = std::mem::take(&mut model.queue);
         batch.events = std::mem::take(&mut model.events);
+        model.events = std::mem::take(&mut model.events_after_next_read);
         Ok(())
     }
 

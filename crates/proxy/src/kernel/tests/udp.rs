@@ -1,5 +1,8 @@
 //! UDP flows.
 
+use tidegate_base::health::failover::FailoverPlan;
+use tidegate_netfilter::Event;
+
 use super::*;
 use crate::upstream::Source;
 
@@ -45,6 +48,50 @@ fn next_backend_is_not_blamed_for_a_burst_of_refused_datagrams() {
     }
     bench.turn();
     assert_eq!((bench.backend_of(udp(1, 1)), bench.connect_failures()), (Some(backend(1)), 1));
+}
+
+#[test]
+fn next_backend_is_not_blamed_for_an_error_that_arrives_during_the_turn() {
+    let mut bench = Bench::new(udp_rule());
+    assert_eq!(bench.send(udp(1, 1)), Some(backend(0)));
+    bench.kernel().refuse(udp(1, 1));
+    bench.kernel().events_after_next_read = vec![Event::Unreachable(udp(1, 1))];
+    bench.turn();
+    bench.turn();
+    assert_eq!((bench.backend_of(udp(1, 1)), bench.connect_failures()), (Some(backend(1)), 1));
+}
+
+#[test]
+fn all_queued_datagrams_go_to_the_next_backend() {
+    // The last two cases exceed the number of datagrams that are kept.
+    for (before, after, expected) in [(2, 0, 2), (1, 1, 2), (20, 0, 8), (8, 1, 8)] {
+        let mut bench = Bench::new(udp_rule());
+        (0..before).for_each(|_| bench.kernel().send_first(udp(1, 1)));
+        bench.turn();
+        bench.kernel().refuse(udp(1, 1));
+        (0..after).for_each(|_| bench.kernel().queue_late(udp(1, 1)));
+        bench.turn();
+        let entry = bench.kernel().entries[&udp(1, 1)];
+        assert_eq!((entry.backend, entry.from_client.packets), (backend(1), expected));
+    }
+}
+
+#[test]
+fn earlier_response_does_not_clear_an_icmp_error() {
+    let mut spec = udp_rule();
+    spec.pool.failover = FailoverPlan::NODE;
+    let mut bench = Bench::new(spec);
+    for (port, expected) in [(1, 0), (2, 1), (3, 0)] {
+        assert_eq!(bench.send(udp(1, port)), Some(backend(expected)));
+    }
+    bench.kernel().answer(udp(1, 1));
+    bench.turn();
+    bench.kernel().refuse(udp(1, 3));
+    // The first flow's poll finds its response.
+    bench.wait(SECOND + SECOND / 10);
+    for port in 4..8 {
+        assert_eq!(bench.send(udp(1, port)), Some(backend(1)));
+    }
 }
 
 #[test]

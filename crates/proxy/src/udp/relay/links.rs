@@ -100,15 +100,16 @@ impl Relay {
     ) -> Result<usize, DialError> {
         let (client, needs_slot) =
             (self.flows[id].record.client(), self.rule_of(id).balances_flows());
-        let mut last_error = None;
+        let (now, mut last_error) = (self.context.clock.instant, None);
         let plan = self.rule_of(id).rule.pool.plan();
         let max_tried = plan.failover.max_refusals(plan.connect_attempts) as usize;
         while tried.len() < max_tried {
             let mut selected =
-                self.rule_of(id).rule.pool.select_for_flow(client, tried, needs_slot);
+                self.rule_of(id).rule.pool.select_for_flow(client, tried, needs_slot, now);
             let is_new = self.flows[id].record.attempts == 0;
             if is_new && matches!(selected, Err(DialError::Full)) && self.evict_for_slot(Some(id)) {
-                selected = self.rule_of(id).rule.pool.select_for_flow(client, tried, needs_slot);
+                selected =
+                    self.rule_of(id).rule.pool.select_for_flow(client, tried, needs_slot, now);
             }
             let (backend, lease) = selected.map_err(|error| last_error.take().unwrap_or(error))?;
             match self.link_to(id, &backend, tried) {

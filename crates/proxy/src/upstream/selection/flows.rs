@@ -1,6 +1,7 @@
 //! Backend selection and passive health checks for UDP flows. Nothing here waits, queues or
 //! queries another node.
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
@@ -16,7 +17,7 @@ use super::{SelectionParams, WaitContext};
 use crate::upstream::backend::{Lease, PoolBackend};
 use crate::upstream::backend_set::BackendSet;
 use crate::upstream::error::DialError;
-use crate::upstream::passive_health::delivery::UNREACHABLE_DELAY;
+use crate::upstream::passive_health::delivery::{REFUSED_DELAY, UNREACHABLE_DELAY};
 use crate::upstream::passive_health::session_health::CutReason;
 use crate::upstream::pool::Pool;
 
@@ -34,11 +35,15 @@ pub(crate) struct FlowBackends {
 impl Pool {
     /// Selects a backend that is not in `tried`. With `needs_slot`, it also takes a connection slot,
     /// and skips the backends that are full.
+    ///
+    /// A host sends about one ICMP error per second, so most flows to a closed port would be lost
+    /// without one. A backend that has just refused a flow is therefore selected only as a last resort.
     pub(crate) fn select_for_flow(
         &self,
         client: ClientAddr,
         tried: &[BackendSocket],
         needs_slot: bool,
+        now: Instant,
     ) -> Result<(FlowBackend, Option<Lease>), DialError> {
         let params = SelectionParams { retryable: false, ..self.selection_params(client) };
         let mut selection =
@@ -47,8 +52,22 @@ impl Pool {
             let lease = if needs_slot { Some(backend.try_acquire_share()?) } else { None };
             Some((FlowBackend(Arc::clone(backend)), lease))
         };
+        let plan = self.plan();
         selection.with_order(|order, seed, _| {
-            order.first_accepted(self.plan().policy, seed, tried, accept).ok_or_else(|| {
+            let (mut excluded, mut last_resort) = (Cow::Borrowed(tried), None);
+            for _ in 0..plan.failover.max_refusals(plan.connect_attempts) {
+                let Some(selected) = order.first_accepted(plan.policy, seed, &excluded, accept)
+                else {
+                    break;
+                };
+                let (backend, _) = &selected;
+                if !plan.failover.has_default_ejection || !backend.is_refusing(now) {
+                    return Ok(selected);
+                }
+                excluded.to_mut().push(backend.0.counters.address.clone());
+                last_resort.get_or_insert(selected);
+            }
+            last_resort.ok_or_else(|| {
                 if order.is_exhausted(tried) { DialError::NoBackend } else { DialError::Full }
             })
         })
@@ -161,6 +180,20 @@ impl FlowBackend {
     /// Whether other datagrams were rejected so recently that silence does not imply delivery.
     pub(crate) fn has_recent_icmp_error(&self, now: Instant) -> bool {
         self.0.counters.recent_icmp_error(now, UNREACHABLE_DELAY).is_some()
+    }
+
+    /// Whether an ICMP error has arrived after `since`, and no response has followed it.
+    #[cfg(feature = "node")]
+    pub(crate) fn has_icmp_error_since(&self, since: Instant) -> bool {
+        self.0.counters.recent_icmp_error(since, std::time::Duration::ZERO).is_some()
+    }
+
+    /// Whether an ICMP error is so recent that the backend's host may suppress the next error. Costs
+    /// one read unless the backend has failed.
+    fn is_refusing(&self, now: Instant) -> bool {
+        let counters = &self.0.counters;
+        counters.consecutive_failures.load(Relaxed) > 0
+            && counters.recent_icmp_error(now, REFUSED_DELAY).is_some()
     }
 
     pub(crate) fn record_connect(&self) {

@@ -33,6 +33,7 @@ mod dns;
 mod draining;
 mod ejection;
 mod failover;
+mod flows;
 mod grpc;
 mod idle;
 mod last_resort;

@@ -63,8 +63,12 @@ async fn full_or_drained_zone_falls_back_to_other_zones() {
 #[tokio::test]
 async fn udp_flow_leaves_its_zone_only_after_a_failure() {
     let pool = start_with_peer(zoned_plan());
-    let select =
-        |tried: &[BackendSocket]| pool.select_for_flow(client(), tried, true).unwrap().0.address();
+    let select = |tried: &[BackendSocket]| {
+        pool.select_for_flow(client(), tried, true, tidegate_base::common::time::now())
+            .unwrap()
+            .0
+            .address()
+    };
     assert!((0..20).all(|_| select(&[]) == address(1)));
     assert_eq!(select(&[BackendSocket::Tcp(address(1))]), address(2));
 }

@@ -96,7 +96,8 @@ async fn silence_fails_the_check_while_flows_are_refused() {
     let pool = start_pool(datagram_plan(DatagramCheck::OpenPort, server));
     let state = || backend_status(&pool, server).state;
     wait_until("the backend is up", || state() == BackendState::Up).await;
-    let (backend, _) = pool.select_for_flow(client(), &[], false).unwrap();
+    let (backend, _) =
+        pool.select_for_flow(client(), &[], false, tidegate_base::common::time::now()).unwrap();
     wait_until("the backend is down", || {
         pool.report_unreachable(&backend, std::io::ErrorKind::ConnectionRefused.into());
         state() == BackendState::Down
