@@ -41,6 +41,19 @@ async fn refused_datagrams_are_retried_and_eject_the_backend() {
 }
 
 #[tokio::test]
+async fn no_datagram_is_lost_to_a_closed_port_by_default() {
+    for udp in ["responses: 1", "responses: 0", "responses: 0, balance_each: datagram"] {
+        let pool = "backends: [$CLOSED, $A], balance: round_robin";
+        let fixture = Fixture::start(&format!("{pool}, udp: {{ {udp} }}")).await;
+        for number in 0..20 {
+            fixture.send(&fixture.client().await, &[number]).await;
+        }
+        fixture.wait_for("udp_datagrams_total", "upload", 20).await;
+        assert_eq!(fixture.metric("udp_dropped_total", "web").await, 0, "{udp}");
+    }
+}
+
+#[tokio::test]
 async fn only_backend_is_used_again_when_it_returns() {
     let fixture = Fixture::start("backends: [$CLOSED]").await;
     let client = fixture.client().await;

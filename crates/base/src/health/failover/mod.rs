@@ -43,7 +43,8 @@ pub struct FailoverPlan {
     /// A refused connection does not count toward `connect_attempts`.
     pub refusals_are_free: bool,
     /// `outlier.failures` is not set, so the evidence for a move depends on its cost. One refusal
-    /// shifts stateless requests, and only lasting trouble moves sessions or activates a backup.
+    /// shifts stateless requests and new UDP flows, and only lasting trouble moves sessions or
+    /// activates a backup.
     pub has_default_ejection: bool,
     /// How long a client keeps trying after all backends have refused.
     pub retry_for: Duration,

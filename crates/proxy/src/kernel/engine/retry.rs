@@ -9,8 +9,9 @@ use tidegate_netfilter::Packet;
 pub(super) const RETRY_WINDOW: Duration = Duration::from_secs(1);
 /// Maximum number of flows with copies. With `MAX_BYTES`, it bounds the copied data to 8 MiB.
 pub(super) const MAX_RETRIES: usize = 4096;
-/// These two apply to each flow.
+/// Maximum total size of a flow's copies.
 const MAX_BYTES: usize = 2048;
+/// Maximum number of a flow's copies.
 const MAX_DATAGRAMS: usize = 8;
 
 /// The first datagrams of a flow, and the backends that have refused them.

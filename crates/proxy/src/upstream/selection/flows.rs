@@ -21,6 +21,9 @@ use crate::upstream::passive_health::delivery::{REFUSED_DELAY, UNREACHABLE_DELAY
 use crate::upstream::passive_health::session_health::CutReason;
 use crate::upstream::pool::Pool;
 
+/// Bounds the cost of a selection while many backends refuse flows.
+const MAX_AVOIDED_BACKENDS: usize = 32;
+
 /// A backend of a flow. Unlike a [`Lease`], it holds no connection slot.
 #[derive(Clone, Debug)]
 pub(crate) struct FlowBackend(Arc<PoolBackend>);
@@ -37,7 +40,8 @@ impl Pool {
     /// and skips the backends that are full.
     ///
     /// A host sends about one ICMP error per second, so most flows to a closed port would be lost
-    /// without one. A backend that has just refused a flow is therefore selected only as a last resort.
+    /// without one. A backend that has just refused a flow is therefore selected only if no other
+    /// backend in service is left.
     pub(crate) fn select_for_flow(
         &self,
         client: ClientAddr,
@@ -55,7 +59,7 @@ impl Pool {
         let plan = self.plan();
         selection.with_order(|order, seed, _| {
             let (mut excluded, mut last_resort) = (Cow::Borrowed(tried), None);
-            for _ in 0..plan.failover.max_refusals(plan.connect_attempts) {
+            for _ in 0..MAX_AVOIDED_BACKENDS {
                 let Some(selected) = order.first_accepted(plan.policy, seed, &excluded, accept)
                 else {
                     break;
@@ -66,6 +70,10 @@ impl Pool {
                 }
                 excluded.to_mut().push(backend.0.counters.address.clone());
                 last_resort.get_or_insert(selected);
+                // One error does not justify a backup, or a backend that is ejected or down.
+                if order.is_exhausted(&excluded) {
+                    break;
+                }
             }
             last_resort.ok_or_else(|| {
                 if order.is_exhausted(tried) { DialError::NoBackend } else { DialError::Full }

@@ -11,7 +11,8 @@ use super::*;
 fn start(has_default_ejection: bool) -> Arc<Pool> {
     let mut plan = plan(&[1, 2, 3].map(|port| ([127, 0, 0, 1], port).into()));
     plan.failover.has_default_ejection = has_default_ejection;
-    plan.failover.refusals_are_free = true;
+    // Avoiding a backend is not an attempt.
+    plan.connect_attempts = 1;
     start_pool(plan)
 }
 
@@ -60,4 +61,13 @@ async fn explicit_ejection_settings_turn_the_diversion_off() {
     let (pool, now) = (start(false), time::now());
     refuse(&pool, now);
     assert_eq!(selected_addresses(&pool, now).len(), 3);
+}
+
+#[tokio::test]
+async fn one_icmp_error_does_not_activate_a_backup() {
+    let mut plan = plan(&[1, 2].map(|port| ([127, 0, 0, 1], port).into()));
+    (plan.failover.has_default_ejection, plan.backends[1].backup) = (true, true);
+    let (pool, now) = (start_pool(plan), time::now());
+    let primary = refuse(&pool, now).address();
+    assert_eq!(selected_addresses(&pool, now), BTreeSet::from([primary]));
 }
