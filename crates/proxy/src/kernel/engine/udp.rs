@@ -120,7 +120,7 @@ impl Engine {
     pub(super) fn fail_locally(&mut self, id: FlowId, error: io::Error) {
         let Some(lease) = &self.flows[id].lease else { return };
         let error = FlowBackend::of_lease(lease).connect_error(error);
-        self.fail_udp(id, &error);
+        self.fail_udp(id, &error, 1);
     }
 
     pub(super) fn expire_retries(&mut self) {
@@ -243,7 +243,9 @@ impl Engine {
             }
             let (backend, lease) = match selected {
                 Ok(selected) => selected,
-                Err(error) => return self.fail_udp(id, &last_error.unwrap_or(error)),
+                Err(error) => {
+                    return self.fail_udp(id, &last_error.unwrap_or(error), packets.len());
+                }
             };
             let (flow, mut destination) = (&mut self.flows[id], backend.address());
             if rule.plan.keep_port {
@@ -271,7 +273,7 @@ impl Engine {
                 }
             }
         }
-        self.fail_udp(id, &last_error.unwrap_or(DialError::NoBackend));
+        self.fail_udp(id, &last_error.unwrap_or(DialError::NoBackend), packets.len());
     }
 
     /// Leaves a backend that ICMP has reported as unreachable. A new flow tries the next backend in the
@@ -318,9 +320,11 @@ impl Engine {
         self.offer_copy(id, entry.source);
     }
 
-    fn fail_udp(&mut self, id: FlowId, error: &DialError) {
+    fn fail_udp(&mut self, id: FlowId, error: &DialError, lost_datagrams: usize) {
         let outcome = Outcome::from(error);
-        self.count_drop(&self.flows[id].rule, outcome.reason.into());
+        for _ in 0..lost_datagrams {
+            self.count_drop(&self.flows[id].rule, outcome.reason.into());
+        }
         self.finish_with_error(id, outcome, Some(error));
     }
 

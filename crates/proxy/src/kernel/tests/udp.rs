@@ -77,6 +77,19 @@ fn all_queued_datagrams_go_to_the_next_backend() {
 }
 
 #[test]
+fn datagrams_that_every_backend_refuses_count_as_dropped() {
+    let mut bench = Bench::new(udp_rule());
+    (0..3).for_each(|_| bench.kernel().send_first(udp(1, 1)));
+    bench.turn();
+    for _ in 0..2 {
+        bench.kernel().refuse(udp(1, 1));
+        bench.turn();
+    }
+    assert_eq!(bench.rule.dropped_datagrams(), 3);
+    bench.assert_nothing_is_held();
+}
+
+#[test]
 fn earlier_response_does_not_clear_an_icmp_error() {
     let mut spec = udp_rule();
     spec.pool.failover = FailoverPlan::NODE;
