@@ -41,7 +41,7 @@ impl Pool {
     ///
     /// A host sends about one ICMP error per second, so most flows to a closed port would be lost
     /// without one. A backend that has just refused a flow is therefore selected only if no other
-    /// backend in service is left.
+    /// backend of its rank is in service.
     pub(crate) fn select_for_flow(
         &self,
         client: ClientAddr,
@@ -69,9 +69,10 @@ impl Pool {
                     return Ok(selected);
                 }
                 excluded.to_mut().push(backend.0.counters.address.clone());
+                let rank = backend.0.rank;
                 last_resort.get_or_insert(selected);
                 // One error does not justify a backup, or a backend that is ejected or down.
-                if order.is_exhausted(&excluded) {
+                if order.next_rank(&excluded) != Some(rank) {
                     break;
                 }
             }
