@@ -1,6 +1,7 @@
 """Runs tidegate and other servers, and reads their CPU time and memory."""
 
 import contextlib
+import errno
 import http.client
 import os
 import resource
@@ -89,8 +90,19 @@ class Node(Server):
 
 
 def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        return int(probe.getsockname()[1])
+    """Returns a port that is free for TCP and UDP. A node's flows can hold many of the UDP ports."""
+    while True:
+        with (
+            socket.create_server(("127.0.0.1", 0)) as tcp,
+            socket.socket(type=socket.SOCK_DGRAM) as udp,
+        ):
+            try:
+                udp.bind(tcp.getsockname())
+            except OSError as error:
+                if error.errno == errno.EADDRINUSE:
+                    continue
+                raise
+            return int(tcp.getsockname()[1])
 
 
 def run_command(*command: str | Path) -> float:
