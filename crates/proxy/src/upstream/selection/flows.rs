@@ -71,7 +71,7 @@ impl Pool {
                 excluded.to_mut().push(backend.0.counters.address.clone());
                 let rank = backend.0.rank;
                 last_resort.get_or_insert(selected);
-                // One error does not justify a backup, or a backend that is ejected or down.
+                // One error does not justify a backup, or a backend that is out of service.
                 if order.next_rank(&excluded) != Some(rank) {
                     break;
                 }
