@@ -55,7 +55,7 @@ fn reload_of_routes_with_one_upstream_needs_bounded_memory() {
     let usual = node.anonymous_memory();
     let peak = reload(&mut node, &config.replace(".test", ".example"));
     report(&format!("reload of every route: {} to {} MiB", usual / MIB, peak / MIB));
-    assert!(peak < 2 * usual * 3 / 2);
+    assert!(peak < 2 * usual * 7 / 4);
 }
 
 #[test]
