@@ -12,4 +12,4 @@ resources:
 images:
   - name: tidegate
     newName: registry.example.com/tidegate      # your registry
-    newTag: "0.8.0"
+    newTag: "0.9.0-dev"
