@@ -89,7 +89,8 @@ fn propagation_times(profile: Profile, nodes: usize, links: Links, events: usize
     durations
 }
 
-/// Prints a table of failure detection times, propagation times and idle gossip traffic.
+/// Prints a table of failure detection times, propagation times and idle gossip traffic. The bounds
+/// follow from the profile's timers, and leave room for other seeds.
 #[test]
 #[ignore = "release: measures for minutes"]
 fn measure_membership() {
@@ -97,28 +98,44 @@ fn measure_membership() {
         "| profile | nodes | death known to all, median | p95 | at loss, median | p95 | event to 99 %, median | p95 | idle, B/s/node |"
     );
     println!("| --- | --- | --- | --- | --- | --- | --- | --- | --- |");
-    let mut table = Vec::new();
-    for (profile, lossless, lossy) in
-        [(Profile::Lan, LAN, LOSSY), (Profile::Wan, LOSSLESS_WAN, WAN)]
-    {
-        for (nodes, kills) in [(3, 40), (10, 40), (100, 20)] {
-            let mut lossless_detection = detection_times(profile, nodes, lossless, kills);
-            let mut lossy_detection = detection_times(profile, nodes, lossy, kills);
-            let mut propagation = propagation_times(profile, nodes, lossless, kills);
-            table.push(format!(
-                "| {} | {nodes} | {:.2?} | {:.2?} | {:.2?} | {:.2?} | {:.0?} | {:.0?} | {:.0} |",
+    let (mut table, mut out_of_bounds) = (Vec::new(), Vec::new());
+    for (profile, lossless, lossy, probe_interval, time_to_refute) in [
+        (Profile::Lan, LAN, LOSSY, SECOND / 2, Duration::from_millis(1500)),
+        (Profile::Wan, LOSSLESS_WAN, WAN, 2 * SECOND, 8 * SECOND),
+    ] {
+        // Beyond ten nodes, the time to refute and the number of gossip rounds grow with log N.
+        for (nodes, kills, scale) in [(3, 40, 1_u32), (10, 40, 1), (100, 20, 2)] {
+            let [detection, lossy_detection, propagation] = [
+                detection_times(profile, nodes, lossless, kills),
+                detection_times(profile, nodes, lossy, kills),
+                propagation_times(profile, nodes, lossless, kills),
+            ]
+            .map(|mut times| (percentile(&mut times, 0.5), percentile(&mut times, 0.95)));
+            let traffic = idle_traffic(profile, nodes, lossless);
+            let row = format!(
+                "| {} | {nodes} | {:.2?} | {:.2?} | {:.2?} | {:.2?} | {:.0?} | {:.0?} | {traffic:.0} |",
                 profile.label(),
-                percentile(&mut lossless_detection, 0.5),
-                percentile(&mut lossless_detection, 0.95),
-                percentile(&mut lossy_detection, 0.5),
-                percentile(&mut lossy_detection, 0.95),
-                percentile(&mut propagation, 0.5),
-                percentile(&mut propagation, 0.95),
-                idle_traffic(profile, nodes, lossless),
-            ));
+                detection.0,
+                detection.1,
+                lossy_detection.0,
+                lossy_detection.1,
+                propagation.0,
+                propagation.1,
+            );
+            let max_median = time_to_refute * scale + probe_interval * 4;
+            let max_p95 = time_to_refute * scale + probe_interval * 8;
+            let is_within_bounds = detection.0.max(lossy_detection.0) <= max_median
+                && detection.1.max(lossy_detection.1) <= max_p95
+                && propagation.1 <= probe_interval * scale
+                && traffic < 1000.0 * f64::from(scale);
+            if !is_within_bounds {
+                out_of_bounds.push(row.clone());
+            }
+            table.push(row);
         }
     }
     println!("{}", table.join("\n"));
+    assert!(out_of_bounds.is_empty(), "{out_of_bounds:#?}");
 }
 
 #[test]

@@ -218,7 +218,8 @@ const SKEWED: Traffic = Traffic {
     backends: 8,
 };
 
-/// Prints a table of the backend imbalance under each load view, for the documentation.
+/// Prints a table of the backend imbalance under each load view, for the documentation. Each minimum
+/// gain is somewhat below the documented figures. A gain below 1 means that local counts are better.
 #[test]
 #[ignore = "release: measures for minutes"]
 fn measure_load_view_gain() {
@@ -226,15 +227,16 @@ fn measure_load_view_gain() {
         "| nodes | clients | policy | own counts | cluster view | gain | all counts in full | the truth |"
     );
     println!("| --- | --- | --- | --- | --- | --- | --- | --- |");
+    let mut out_of_bounds = Vec::new();
     for nodes in [3, 10] {
         let even = 1.0 / nodes as f64;
-        for (label, busy_fraction, shift_interval, rate) in [
-            ("90/10, moving", 0.9, SKEWED.shift_interval, 100.0),
-            ("90/10, moving", 0.9, SKEWED.shift_interval, 1000.0),
-            ("90/10, staying", 0.9, None, 100.0),
-            ("even", even, None, 100.0),
-            ("even", even, None, 1000.0),
-            ("even, few", even, None, 20.0),
+        for (label, busy_fraction, shift_interval, rate, min_gain) in [
+            ("90/10, moving", 0.9, SKEWED.shift_interval, 100.0, 1.8),
+            ("90/10, moving", 0.9, SKEWED.shift_interval, 1000.0, 1.0),
+            ("90/10, staying", 0.9, None, 100.0, 1.1),
+            ("even", even, None, 100.0, 1.0),
+            ("even", even, None, 1000.0, 0.6),
+            ("even, few", even, None, 20.0, 0.9),
         ] {
             for policy in [Policy::LeastConnections, Policy::PowerOfTwo] {
                 let traffic = Traffic { policy, busy_fraction, shift_interval, rate, ..SKEWED };
@@ -242,12 +244,17 @@ fn measure_load_view_gain() {
                     [LoadView::Node, LoadView::Cluster, LoadView::Naive, LoadView::Ideal]
                         .map(|view| simulate_imbalance(nodes, LAN, traffic, view) * 100.0);
                 let gain = local / cluster;
-                println!(
+                let row = format!(
                     "| {nodes} | {label}, {rate}/s | {policy:?} | {local:.1} % | {cluster:.1} % | {gain:.1} | {naive:.1} % | {ideal:.1} % |"
                 );
+                println!("{row}");
+                if gain < min_gain {
+                    out_of_bounds.push(row);
+                }
             }
         }
     }
+    assert!(out_of_bounds.is_empty(), "{out_of_bounds:#?}");
 }
 
 /// With 90% of the clients on one node, balancing on cluster-wide connection counts at least halves

@@ -258,6 +258,8 @@ fn measure_cost_and_detection(
     (check_rate, median(halves), median(durations.into_iter().map(|(_, all)| all).collect()))
 }
 
+/// Prints the documented table, and checks that each checker sends about one check per interval and
+/// that all nodes detect a failure within `fall` intervals.
 #[test]
 #[ignore = "release: measures for minutes"]
 fn measure_shared_checks() {
@@ -266,9 +268,14 @@ fn measure_shared_checks() {
     );
     println!("| --- | --- | --- | --- | --- |");
     for nodes in [3, 10, 50] {
-        for (label, all_below) in [("all check", 4096), ("shared", ALL_BELOW)] {
+        for (label, all_below, checkers) in
+            [("all check", 4096, nodes), ("shared", ALL_BELOW, CHECKERS)]
+        {
             let (check_rate, half, all) = measure_cost_and_detection(nodes, all_below, 40);
             println!("| {nodes} | {label} | {check_rate:.1} | {half:.1?} | {all:.1?} |");
+            let per_checker = check_rate / checkers as f64;
+            assert!((0.9..1.15).contains(&per_checker), "{nodes} nodes, {label}: {check_rate}");
+            assert!(all < 9 * SECOND, "{nodes} nodes, {label}: {all:?}");
         }
     }
 }

@@ -134,7 +134,8 @@ fn few_nodes_of_a_large_cluster_contact_a_lost_peer() {
     assert!((10..56).contains(&sent), "{sent}");
 }
 
-/// Prints the cost per node of a start, of idling and of one failure. Each node has 10% of a core.
+/// Prints the cost per node of a start, of idling and of one failure, and checks it against the
+/// bounds of the tests above. Each node has 10% of a core.
 #[test]
 #[ignore = "release: measures for minutes"]
 fn measure_cluster_sizes() {
@@ -155,5 +156,12 @@ fn measure_cluster_sizes() {
         println!(
             "| {nodes} | {converged:.1?} | {whole:.1?} | {at_start:.0} | {idle:.1} | {recovery:.1?} | {at_failure:.0} |"
         );
+        assert_eq!(sim.fabric.false_failures, [], "{nodes} nodes");
+        assert!(converged < 30 * SECOND, "{nodes} nodes: one view after {converged:?}");
+        assert!(recovery < 40 * SECOND, "{nodes} nodes: whole again after {recovery:?}");
+        assert!(idle < 10.0, "{nodes} nodes: {idle} datagrams/s");
+        // A membership change costs each node a few datagrams per member.
+        let per_member = (at_failure - idle * recovery.as_secs_f64()) / nodes.max(10) as f64;
+        assert!(per_member < 10.0, "{nodes} nodes: {per_member} datagrams per member");
     }
 }

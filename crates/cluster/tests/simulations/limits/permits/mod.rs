@@ -609,7 +609,7 @@ fn flood_of_one_time_clients_leaves_no_state() {
 
 /// Produces the figures quoted in `docs/internals/limits.md`.
 #[test]
-#[ignore = "release: only measures"]
+#[ignore = "release: large-scale variant"]
 fn measure_million_one_time_clients() {
     run_one_time_client_flood(1_000_000, 20);
 }
