@@ -45,6 +45,16 @@ fn dockerfile_copies_every_manifest() {
     }
 }
 
+/// A published crate contains only the files in its own directory.
+#[test]
+fn every_crate_links_to_the_license() {
+    for name in entry_names("crates") {
+        let path = format!("crates/{name}/LICENSE");
+        let target = fs::read_link(repository().join(&path)).ok();
+        assert_eq!(target.as_deref(), Some(Path::new("../../LICENSE")), "{path}");
+    }
+}
+
 /// `cargo install --git` reads every manifest outside hidden directories, and fails if several
 /// packages have binaries.
 #[test]
