@@ -60,15 +60,7 @@ impl Site {
         // Without a fixed address, the bridge would change its own with each new port.
         ip("link add br0 address 02:00:00:00:00:fe up type bridge");
         ip("address add 10.0.0.254/24 dev br0");
-        let add_host = |number| {
-            let namespace = Namespace::new();
-            let path = namespace.path();
-            ip(&format!("link add port{number} type veth peer name eth0 netns {path}"));
-            ip(&format!("link set port{number} master br0 up"));
-            namespace.ip(&format!("address add 10.0.0.{number}/24 dev eth0"));
-            namespace.ip("link set eth0 up");
-            namespace
-        };
+        let add_host = |number| Namespace::on_bridge(&Host::local(), number);
         let namespaces = (1..=size).map(add_host).collect();
         let mut dns = Command::new("pebble-challtestsrv");
         dns.args(["-dns01", "10.0.0.254:53", "-management", "10.0.0.254:8055"]);

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use crate::harness::backend::Backend;
 use crate::harness::host::Host;
 use crate::harness::load::Load;
+use crate::harness::namespace::Namespace;
 use crate::harness::node::{DEFAULT_TIMEOUT, Node};
 use crate::harness::{
     Requirement, acquire_permit, binary, repo_root, report, run, try_run, wait_until,
@@ -21,83 +22,29 @@ const REQUIREMENTS: [Requirement; 4] = [
     Requirement::Root,
     Requirement::Tool("ip", "iproute2"),
     Requirement::Tool("iptables", "iptables"),
-    Requirement::Exclusive(BRIDGE),
+    Requirement::Exclusive("LAN tests"),
 ];
 
-/// The namespace of the bridge, and the prefix of the hosts' namespaces.
-const BRIDGE: &str = "tge2e-lan";
-
-/// Hosts on one network. All namespaces are deleted on drop.
+/// Hosts on one network. They exist until this value is dropped.
 struct Lan {
-    hosts: Vec<String>,
+    hosts: Vec<Namespace>,
+    switch: Namespace,
 }
 
 impl Lan {
     fn new() -> Lan {
-        // Clean up after a previous run that was killed.
-        let lan = Lan { hosts: Vec::new() };
-        lan.delete_namespaces();
-        ip(&["netns", "add", BRIDGE]);
-        ip(&["-n", BRIDGE, "link", "add", "br0", "type", "bridge"]);
-        ip(&["-n", BRIDGE, "link", "set", "br0", "up"]);
-        lan
+        let switch = Namespace::new();
+        switch.ip("link add br0 up type bridge");
+        Lan { hosts: Vec::new(), switch }
     }
 
     /// Creates the host 10.0.0.`last_octet`, with loopback and one link.
     fn add_host(&mut self, last_octet: u8) -> Host {
-        let name = format!("{BRIDGE}-{last_octet}");
-        let (host_end, bridge_end) = (format!("tge2e{last_octet}"), format!("port{last_octet}"));
-        ip(&["netns", "add", &name]);
-        self.hosts.push(name.clone());
-        ip(&["-n", &name, "link", "set", "lo", "up"]);
-        // Create the peer in the bridge's namespace, so that neither end appears in the root
-        // namespace.
-        ip(&[
-            "link",
-            "add",
-            &host_end,
-            "netns",
-            &name,
-            "type",
-            "veth",
-            "peer",
-            "name",
-            &bridge_end,
-            "netns",
-            BRIDGE,
-        ]);
-        ip(&["-n", &name, "link", "set", &host_end, "name", "eth0"]);
-        ip(&["-n", &name, "address", "add", &format!("10.0.0.{last_octet}/24"), "dev", "eth0"]);
-        ip(&["-n", &name, "link", "set", "eth0", "up"]);
-        ip(&["-n", BRIDGE, "link", "set", &bridge_end, "master", "br0", "up"]);
-        Host::from_netns(format!("/run/netns/{name}"))
+        let namespace = Namespace::on_bridge(&self.switch.host(), usize::from(last_octet));
+        let host = namespace.host();
+        self.hosts.push(namespace);
+        host
     }
-
-    fn delete_namespaces(&self) {
-        let listed = run(Command::new("ip").args(["netns", "list"]), DEFAULT_TIMEOUT);
-        let names = listed.lines().filter_map(|line| line.split_whitespace().next());
-        for name in names.filter(|name| name.starts_with(BRIDGE)) {
-            ip(&["netns", "delete", name]);
-        }
-    }
-}
-
-impl Drop for Lan {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            // A second panic here would hide the first.
-            for name in self.hosts.iter().map(String::as_str).chain([BRIDGE]) {
-                let _ = Command::new("ip").args(["netns", "delete", name]).status();
-            }
-        } else {
-            self.delete_namespaces();
-        }
-    }
-}
-
-#[track_caller]
-fn ip(arguments: &[&str]) {
-    run(Command::new("ip").args(arguments), DEFAULT_TIMEOUT);
 }
 
 /// The configuration in `seed_node.yaml`, with the three node-specific lines filled in.
@@ -218,10 +165,10 @@ fn multihomed_seed_advertises_the_address_its_peer_used() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut lan = Lan::new();
     let host = lan.add_host(1);
-    ip(&["-n", "tge2e-lan-1", "link", "add", "other0", "type", "veth", "peer", "name", "other1"]);
-    ip(&["-n", "tge2e-lan-1", "address", "add", "192.168.56.1/24", "dev", "other0"]);
-    ip(&["-n", "tge2e-lan-1", "link", "set", "other0", "up"]);
-    ip(&["-n", "tge2e-lan-1", "link", "set", "other1", "up"]);
+    lan.hosts[0].ip("link add other0 type veth peer name other1");
+    lan.hosts[0].ip("address add 192.168.56.1/24 dev other0");
+    lan.hosts[0].ip("link set other0 up");
+    lan.hosts[0].ip("link set other1 up");
     let dir = tempfile::tempdir().unwrap();
     let file = run_init(&host, dir.path(), &["--cluster", "--node-name", "lb1"]);
     let first = Node::start(host, "lb1", &file);

@@ -28,6 +28,18 @@ impl Namespace {
         namespace
     }
 
+    /// Creates a host with the address 10.0.0.`number` on `eth0`, and attaches it to the bridge `br0`
+    /// of `switch` as `port{number}`.
+    pub(crate) fn on_bridge(switch: &Host, number: usize) -> Namespace {
+        let namespace = Namespace::new();
+        let peer = format!("peer name eth0 netns {}", namespace.path());
+        run_on(switch, &format!("ip link add port{number} type veth {peer}"));
+        run_on(switch, &format!("ip link set port{number} master br0 up"));
+        namespace.ip(&format!("address add 10.0.0.{number}/24 dev eth0"));
+        namespace.ip("link set eth0 up");
+        namespace
+    }
+
     pub(crate) fn path(&self) -> String {
         format!("/proc/{}/fd/{}", std::process::id(), self.0.as_raw_fd())
     }
@@ -39,8 +51,7 @@ impl Namespace {
     /// Runs a command line without quoted arguments, and returns its output.
     #[track_caller]
     pub(crate) fn run(&self, line: &str) -> String {
-        let words: Vec<&str> = line.split_whitespace().collect();
-        self.host().run_inside(|| run(Command::new(words[0]).args(&words[1..]), COMMAND_TIMEOUT))
+        run_on(&self.host(), line)
     }
 
     pub(crate) fn ip(&self, arguments: &str) {
@@ -56,4 +67,10 @@ impl Namespace {
     pub(crate) fn has(&self, address: &str) -> bool {
         self.run("ip -brief address").contains(&format!(" {address}/"))
     }
+}
+
+#[track_caller]
+fn run_on(host: &Host, line: &str) -> String {
+    let words: Vec<&str> = line.split_whitespace().collect();
+    host.run_inside(|| run(Command::new(words[0]).args(&words[1..]), COMMAND_TIMEOUT))
 }

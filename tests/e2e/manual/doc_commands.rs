@@ -20,12 +20,12 @@ use tempfile::TempDir;
 use tidegate_cli::setup::keys;
 
 use crate::harness::backend::Backend;
-use crate::harness::host::Host;
+use crate::harness::namespace::Namespace;
 use crate::harness::node::{DEFAULT_TIMEOUT, Node, generated_token};
 use crate::harness::server::{path_string, temp_dir};
 use crate::harness::{
-    Requirement, acquire_permit, binary, load, manual_pages, repo_root, report, run,
-    try_run_with_stdin, wait_until,
+    Requirement, acquire_permit, binary, load, manual_pages, repo_root, report, try_run_with_stdin,
+    wait_until,
 };
 use crate::pages::fenced_blocks;
 
@@ -35,7 +35,6 @@ const REQUIREMENTS: [Requirement; 4] = [
     Requirement::Tool("curl", "curl"),
     Requirement::Tool("sysctl", "procps"),
 ];
-const NAMESPACE: &str = "tge2e-pages";
 const NODES: [&str; 3] = ["lb1", "lb2", "lb3"];
 /// Requirements of a block that this test cannot meet.
 const SKIPPED_REQUIREMENTS: [&str; 5] = [
@@ -55,7 +54,7 @@ const SKIPPED_REQUIREMENTS: [&str; 5] = [
 struct Site {
     nodes: Vec<Node>,
     _backends: Vec<Backend>,
-    host: Host,
+    namespace: Namespace,
     /// `/etc/tidegate`.
     etc: TempDir,
     /// `/var/lib/tidegate`. No node uses it.
@@ -68,24 +67,13 @@ impl Site {
     /// Creates a network namespace with the manual's addresses, and starts three backends and a
     /// three-node cluster in it.
     fn start() -> Site {
-        // Clean up after a previous run that was killed.
-        remove_namespace();
-        ip(&["netns", "add", NAMESPACE]);
-        ip(&["-n", NAMESPACE, "link", "set", "lo", "up"]);
+        let namespace = Namespace::new();
         for last_octet in 1..=3 {
             for net in ["10.0.0", "10.0.1"] {
-                ip(&[
-                    "-n",
-                    NAMESPACE,
-                    "address",
-                    "add",
-                    &format!("{net}.{last_octet}/32"),
-                    "dev",
-                    "lo",
-                ]);
+                namespace.ip(&format!("address add {net}.{last_octet}/32 dev lo"));
             }
         }
-        let host = Host::from_netns(format!("/run/netns/{NAMESPACE}"));
+        let host = namespace.host();
         let backend = |last_octet: u8| {
             let address = SocketAddr::from(([10, 0, 1, last_octet], 8081));
             Backend::start(host.clone(), address, &format!("app{last_octet}"), &["--http"])
@@ -104,7 +92,7 @@ impl Site {
             )
         };
         let nodes: Vec<Node> = NODES.into_iter().zip(1..).map(node).collect();
-        let site = Site { nodes, _backends: backends, host, etc, state: temp_dir(), bin };
+        let site = Site { nodes, _backends: backends, namespace, etc, state: temp_dir(), bin };
         for node in &site.nodes {
             node.wait_ready();
         }
@@ -112,11 +100,11 @@ impl Site {
         wait_until("the nodes are one cluster", DEFAULT_TIMEOUT, converged);
         // The manual's curl commands read the admin token from this file.
         let admin = site.nodes[0].admin;
-        let token = site.host.run_inside(|| generated_token(admin)).unwrap();
+        let token = host.run_inside(|| generated_token(admin)).unwrap();
         std::fs::write(site.etc.path().join("token"), token).unwrap();
         // Some documented commands display traffic, so generate some.
         for port in [8080, 8088] {
-            site.host.run_inside(|| load::send_request(([10, 0, 0, 1], port).into(), "/")).unwrap();
+            host.run_inside(|| load::send_request(([10, 0, 0, 1], port).into(), "/")).unwrap();
         }
         site
     }
@@ -133,20 +121,16 @@ impl Site {
         shell.env("PATH", format!("{}:{path}", self.bin.path().display()));
         shell.env_remove("TIDEGATE_ADMIN").env_remove("TIDEGATE_TOKEN_FILE");
         let timeout = Duration::from_secs(60);
-        let output =
-            self.host.run_inside(|| try_run_with_stdin(&mut shell, Stdio::null(), timeout));
+        let output = self
+            .namespace
+            .host()
+            .run_inside(|| try_run_with_stdin(&mut shell, Stdio::null(), timeout));
         let output = output.ok_or("timed out")?;
         let combined = [output.stdout, output.stderr].concat();
         match output.status.code().is_some_and(|code| allowed_codes.contains(&code)) {
             true => Ok(()),
             false => Err(format!("{}\n{}", output.status, String::from_utf8_lossy(&combined))),
         }
-    }
-}
-
-impl Drop for Site {
-    fn drop(&mut self) {
-        remove_namespace();
     }
 }
 
@@ -179,15 +163,6 @@ fn command_blocks(page: &Path) -> Vec<(usize, String, String)> {
     found.extend(fenced_blocks(page, "console").into_iter().map(extract_commands));
     found.sort();
     found
-}
-
-#[track_caller]
-fn ip(arguments: &[&str]) {
-    run(Command::new("ip").args(arguments), DEFAULT_TIMEOUT);
-}
-
-fn remove_namespace() {
-    let _ = Command::new("ip").args(["netns", "del", NAMESPACE]).output();
 }
 
 #[test]

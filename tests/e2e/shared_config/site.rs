@@ -236,14 +236,8 @@ impl Site {
 
     /// Adds a host with an empty directory.
     pub(super) fn add_host(&mut self) -> &mut Member {
-        let (namespace, number) = (Namespace::new(), self.nodes.len() + 1);
-        self.switch.ip(&format!(
-            "link add port{number} type veth peer name eth0 netns {}",
-            namespace.path()
-        ));
-        self.switch.ip(&format!("link set port{number} master br0 up"));
-        namespace.ip(&format!("address add 10.0.0.{number}/24 dev eth0"));
-        namespace.ip("link set eth0 up");
+        let number = self.nodes.len() + 1;
+        let namespace = Namespace::on_bridge(&self.switch.host(), number);
         let operator_dir = self.operator_dir.path().to_owned();
         self.nodes.push(Member {
             dir: temp_dir(),
