@@ -8,15 +8,7 @@ use crate::harness::host::Host;
 use crate::harness::node::{DEFAULT_TIMEOUT, Node};
 use crate::harness::server::{NGINX, Server, free_loopback_addr};
 use crate::harness::{Requirement, acquire_permit, repo_root, run, wait_until};
-use crate::pages::{example_with, fenced_blocks};
-
-/// Replaces each placeholder, which must occur in `text`.
-fn substitute(text: &str, replacements: &[(&str, String)]) -> String {
-    replacements.iter().fold(text.to_owned(), |text, (placeholder, replacement)| {
-        assert!(text.contains(placeholder), "{placeholder} is not in the example");
-        text.replace(placeholder, replacement)
-    })
-}
+use crate::pages::{example_with, fenced_blocks, substitute};
 
 /// Starts two nodes that listen on `listen` and allow each client four requests.
 fn start_cluster(listen: [SocketAddr; 2]) -> [Node; 2] {

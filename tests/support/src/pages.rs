@@ -61,6 +61,17 @@ pub fn example_with(markers: &[&str]) -> String {
     found.remove(0)
 }
 
+/// Replaces each placeholder in order. Panics if one is missing, because the example has then changed.
+#[track_caller]
+pub fn substitute(example: &str, replacements: &[(&str, String)]) -> String {
+    let mut text = example.to_owned();
+    for (placeholder, replacement) in replacements {
+        assert!(text.contains(placeholder), "{placeholder} is not in the example");
+        text = text.replace(placeholder, replacement);
+    }
+    text
+}
+
 /// Returns the line number and complete configuration of each example on a page.
 pub fn examples(page: &Path) -> Vec<(usize, String)> {
     let to_example = |(line, kind, block): (usize, String, String)| {

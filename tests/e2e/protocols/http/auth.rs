@@ -12,7 +12,7 @@ use crate::harness::backend::Backend;
 use crate::harness::host::Host;
 use crate::harness::node::{DEFAULT_TIMEOUT, Node};
 use crate::harness::{Requirement, acquire_permit, free_port, run, wait_until};
-use crate::pages::example_with;
+use crate::pages::{example_with, substitute};
 
 const HTPASSWD: Requirement = Requirement::Tool("htpasswd", "apache2-utils");
 
@@ -62,17 +62,14 @@ impl Site {
         let ip = IpAddr::V4(Ipv4Addr::LOCALHOST);
         let listen = SocketAddr::new(ip, free_port(ip));
         let users = tempfile::tempdir().unwrap();
-        let mut text = example_with(&["htpasswd", "127.0.0.1:9091"]);
         let file = users.path().join("htpasswd").display().to_string();
-        for (placeholder, replacement) in [
+        let replacements = [
             ("0.0.0.0:8080", listen.to_string()),
             ("127.0.0.1:8081", backend.address().to_string()),
             ("127.0.0.1:9091", start_auth_service().to_string()),
             ("./htpasswd", file),
-        ] {
-            assert!(text.contains(placeholder), "{placeholder} is not in the example");
-            text = text.replace(placeholder, &replacement);
-        }
+        ];
+        let text = substitute(&example_with(&["htpasswd", "127.0.0.1:9091"]), &replacements);
         // Use the minimum cost, because hashing runs at low priority and other tests can starve it.
         run_htpasswd(&users, &["-cbB", "-C", "4"], "alice", "open sesame: ä");
         let log = "access_log: { output: stdout, format: combined }\n";

@@ -10,7 +10,7 @@ use super::CURL;
 use crate::harness::host::Host;
 use crate::harness::node::Node;
 use crate::harness::{acquire_permit, free_port, run};
-use crate::pages::example_with;
+use crate::pages::{example_with, substitute};
 
 /// Serves one long text, with the content type given by the end of the path.
 fn start_backend() -> (SocketAddr, String) {
@@ -53,13 +53,9 @@ fn compression_example_serves_each_content_encoding() {
     let (backend, text) = start_backend();
     let ip = IpAddr::V4(Ipv4Addr::LOCALHOST);
     let listen = SocketAddr::new(ip, free_port(ip));
-    let mut example = example_with(&["compression: {"]);
-    for (placeholder, replacement) in
-        [("0.0.0.0:8080", listen.to_string()), ("127.0.0.1:8081", backend.to_string())]
-    {
-        assert!(example.contains(placeholder), "{placeholder} is not in the example");
-        example = example.replace(placeholder, &replacement);
-    }
+    let replacements =
+        [("0.0.0.0:8080", listen.to_string()), ("127.0.0.1:8081", backend.to_string())];
+    let example = substitute(&example_with(&["compression: {"]), &replacements);
     let _node = Node::start(Host::local(), "n", &example);
 
     let download = tempfile::NamedTempFile::new().unwrap();

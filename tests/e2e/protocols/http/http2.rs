@@ -10,7 +10,7 @@ use crate::harness::certs::Certs;
 use crate::harness::host::Host;
 use crate::harness::node::{DEFAULT_TIMEOUT, Node};
 use crate::harness::{Requirement, acquire_permit, free_port, run, wait_until};
-use crate::pages::example_with;
+use crate::pages::{example_with, substitute};
 
 const NGHTTP: Requirement = Requirement::Tool("nghttp", "nghttp2-client");
 const H2LOAD: Requirement = Requirement::Tool("h2load", "nghttp2-client");
@@ -29,17 +29,14 @@ impl Site {
         let (backend, certs) = (Backend::http("b"), Certs::generate());
         let ip = IpAddr::V4(Ipv4Addr::LOCALHOST);
         let [tls_addr, plain_addr] = [(); 2].map(|()| SocketAddr::new(ip, free_port(ip)));
-        let mut text = example_with(&["max_streams"]);
-        for (placeholder, replacement) in [
+        let replacements = [
             ("0.0.0.0:8443", tls_addr.to_string()),
             ("0.0.0.0:8080", plain_addr.to_string()),
             ("127.0.0.1:8081", backend.address().to_string()),
             ("certs/site.crt", certs.path("server.crt")),
             ("certs/site.key", certs.path("server.key")),
-        ] {
-            assert!(text.contains(placeholder), "{placeholder} is not in the example");
-            text = text.replace(placeholder, &replacement);
-        }
+        ];
+        let text = substitute(&example_with(&["max_streams"]), &replacements);
         let log = "access_log: { output: stdout, format: combined }\n";
         let node = Node::start(Host::local(), "n", &(text + log));
         Site { node, tls_addr, plain_addr, certs, _backend: backend }

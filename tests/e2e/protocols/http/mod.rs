@@ -18,7 +18,7 @@ use crate::harness::certs::Certs;
 use crate::harness::host::Host;
 use crate::harness::node::{DEFAULT_TIMEOUT, Node};
 use crate::harness::{Requirement, acquire_permit, binary, run, wait_until};
-use crate::pages::example_with;
+use crate::pages::{example_with, substitute};
 use crate::ports::free_port_on_all;
 
 const CURL: Requirement = Requirement::Tool("curl", "curl");
@@ -43,25 +43,18 @@ impl Site {
         let [https, http, gossip] = [(); 3].map(|()| free_port_on_all(&ips));
         let example = example_with(&["path_prefix: /apiA", "10.0.2.9:8081"]);
         let nodes = [0, 1].map(|node_index| {
-            let mut text = example.clone();
-            let mut substitute = |placeholder: &str, replacement: String| {
-                assert!(text.contains(placeholder), "{placeholder} is not in the example");
-                text = text.replace(placeholder, &replacement);
-            };
-            substitute("0.0.0.0:8443", format!("{}:{https}", ips[node_index]));
-            substitute("0.0.0.0:8080", format!("{}:{http}", ips[node_index]));
-            substitute("certs/site.crt", certs.path("server.crt"));
-            substitute("certs/site.key", certs.path("server.key"));
-            let placeholders = [
-                "10.0.1.1:8081",
-                "10.0.1.2:8081",
-                "10.0.2.1:8081",
-                "10.0.2.9:8081",
-                "10.0.0.1:8081",
+            let replacements = [
+                ("0.0.0.0:8443", format!("{}:{https}", ips[node_index])),
+                ("0.0.0.0:8080", format!("{}:{http}", ips[node_index])),
+                ("certs/site.crt", certs.path("server.crt")),
+                ("certs/site.key", certs.path("server.key")),
+                ("10.0.1.1:8081", backends[0].address().to_string()),
+                ("10.0.1.2:8081", backends[1].address().to_string()),
+                ("10.0.2.1:8081", backends[2].address().to_string()),
+                ("10.0.2.9:8081", backends[3].address().to_string()),
+                ("10.0.0.1:8081", backends[4].address().to_string()),
             ];
-            for (placeholder, backend) in placeholders.iter().zip(&backends) {
-                substitute(placeholder, backend.address().to_string());
-            }
+            let text = substitute(&example, &replacements);
             assert!(!text.contains("10.0."), "an address is left:\n{text}");
             let name = ["n1", "n2"][node_index];
             let [local, peer] =

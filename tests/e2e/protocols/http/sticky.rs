@@ -12,7 +12,7 @@ use crate::harness::backend::Backend;
 use crate::harness::host::Host;
 use crate::harness::node::{DEFAULT_TIMEOUT, Node};
 use crate::harness::{Requirement, acquire_permit, binary, run, wait_until};
-use crate::pages::example_with;
+use crate::pages::{example_with, substitute};
 use crate::ports::free_port_on_all;
 
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
@@ -34,13 +34,12 @@ impl Shop {
         let backends: Vec<_> = ["s1", "s2", "s3"].map(Backend::http).into();
         let ips = [1, 2, 3].map(|last| IpAddr::V4(Ipv4Addr::new(127, 0, 0, last)));
         let [port, gossip] = [(); 2].map(|()| free_port_on_all(&ips));
-        let mut example = example_with(&["sticky:", "10.0.3.1:8081"]);
-        for (placeholder, backend) in
-            ["10.0.3.1:8081", "10.0.3.2:8081", "10.0.3.3:8081"].iter().zip(&backends)
-        {
-            assert!(example.contains(placeholder), "{placeholder} is not in the example");
-            example = example.replace(placeholder, &backend.address().to_string());
-        }
+        let replacements = [
+            ("10.0.3.1:8081", backends[0].address().to_string()),
+            ("10.0.3.2:8081", backends[1].address().to_string()),
+            ("10.0.3.3:8081", backends[2].address().to_string()),
+        ];
+        let example = substitute(&example_with(&["sticky:", "10.0.3.1:8081"]), &replacements);
         let peers = ips.map(|ip| format!("\"{}\"", SocketAddr::new(ip, gossip))).join(", ");
         let nodes = NAMES.iter().zip(ips).map(|(name, ip)| {
             let text = example.replace("0.0.0.0:8080", &format!("{ip}:{port}"));

@@ -7,7 +7,7 @@ use crate::harness::host::Host;
 use crate::harness::node::Node;
 use crate::harness::server::{HAPROXY, Server, free_loopback_addr};
 use crate::harness::{Requirement, acquire_permit, free_port};
-use crate::pages::example_with;
+use crate::pages::{example_with, substitute};
 
 #[test]
 #[ignore = "needs haproxy: run with cargo test --test e2e -- --ignored"]
@@ -26,16 +26,13 @@ fn example_uses_http2_to_backends() {
     let _haproxy = Server::haproxy(plain, &sections);
     let ip = IpAddr::V4(Ipv4Addr::LOCALHOST);
     let listen = SocketAddr::new(ip, free_port(ip));
-    let mut example = example_with(&["backend_protocol: auto"]);
-    for (placeholder, replacement) in [
+    let replacements = [
         ("0.0.0.0:8080", listen.to_string()),
         ("\"10.0.1.1:8081\", \"10.0.1.2:8081\"", format!("\"{plain}\"")),
         ("./certs/ca.crt", certs.path("ca.crt")),
         ("site.internal:8443", format!("localhost:{}", secure.port())),
-    ] {
-        assert!(example.contains(placeholder), "{placeholder} is not in the example");
-        example = example.replace(placeholder, &replacement);
-    }
+    ];
+    let example = substitute(&example_with(&["backend_protocol: auto"]), &replacements);
     let _node = Node::start(Host::local(), "n", &example);
     let url = |path: &str| format!("http://{listen}{path}");
     let output = crate::protocols::tls::curl(&[&url("/a"), &url("/site/b"), &url("/a")]);

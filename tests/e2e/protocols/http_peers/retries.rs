@@ -14,7 +14,7 @@ use crate::harness::host::Host;
 use crate::harness::node::{DEFAULT_TIMEOUT, Node};
 use crate::harness::server::{NGINX, Server, free_loopback_addr, path_string, temp_dir};
 use crate::harness::{Requirement, acquire_permit, report, run, wait_until};
-use crate::pages::example_with;
+use crate::pages::{example_with, substitute};
 use crate::protocols::tls::{curl, rule_yaml};
 
 /// An nginx that responds to every request with its own 503 page and logs each one.
@@ -133,16 +133,13 @@ fn retry_example_hides_a_backend_that_returns_503() {
     let requirements = [NGINX[0], NGINX[1], Requirement::Tool("curl", "curl")];
     let Some(_permit) = acquire_permit(&requirements) else { return };
     let (unavailable, healthy) = (UnavailableBackend::start(), Backend::http("good"));
-    let mut example = example_with(&["retries:", "10.0.1.1:8081"]);
     let web = free_loopback_addr();
-    for (placeholder, replacement) in [
-        ("0.0.0.0:8080", web),
-        ("10.0.1.1:8081", unavailable.address),
-        ("10.0.1.2:8081", healthy.address()),
-    ] {
-        assert!(example.contains(placeholder), "{placeholder} is not in the example");
-        example = example.replace(placeholder, &replacement.to_string());
-    }
+    let replacements = [
+        ("0.0.0.0:8080", web.to_string()),
+        ("10.0.1.1:8081", unavailable.address.to_string()),
+        ("10.0.1.2:8081", healthy.address().to_string()),
+    ];
+    let example = substitute(&example_with(&["retries:", "10.0.1.1:8081"]), &replacements);
     // A TCP health check considers both backends healthy.
     let node = Node::start(Host::local(), "n", &example);
     let post_args = ["--data", "item=1"];

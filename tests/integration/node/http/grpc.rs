@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use bytes::Bytes;
 use tidegate_admin::api_types::Backends;
 use tidegate_test_support::grpc::{GrpcClient, Server};
-use tidegate_test_support::pages::example_with;
+use tidegate_test_support::pages::{example_with, substitute};
 use tonic::Code;
 
 use crate::node::world::{TestNode, unique_host, wait_until};
@@ -14,17 +14,14 @@ use crate::node::world::{TestNode, unique_host, wait_until};
 /// succeed, and must be counted by gRPC status.
 #[tokio::test(flavor = "multi_thread")]
 async fn example_routes_calls_only_to_serving_backends() {
-    let mut text = example_with(&["type: grpc", "10.0.5.1:50051"]);
     let servers = [Server::start().await, Server::start().await];
     let host = unique_host();
-    for (example_address, test_address) in [
+    let replacements = [
         ("0.0.0.0:50051", format!("{host}:8001")),
         ("10.0.5.1:50051", servers[0].address.to_string()),
         ("10.0.5.2:50051", servers[1].address.to_string()),
-    ] {
-        assert!(text.contains(example_address), "{example_address} is not in the example");
-        text = text.replace(example_address, &test_address);
-    }
+    ];
+    let text = substitute(&example_with(&["type: grpc", "10.0.5.1:50051"]), &replacements);
     servers[0].serving.store(false, SeqCst);
     let node = TestNode::start(host, &text).await;
     let checks = || async {
