@@ -6,38 +6,22 @@ use tidegate_cluster::transport::keyring::Keyring;
 use tidegate_http::balancing::sticky_cookie::{CookieKeys, Placement};
 use tidegate_test_support::cluster::SECRET;
 
-use super::app::Mode;
 use super::*;
-use crate::node::http::raw_http::header;
 use crate::node::overrides::run_command;
 
 const HOUR: u32 = 3600;
-/// The status of the backend that the user does not belong to.
-const MOVED: u16 = 202;
-
-/// Two backends, and the cookie of a user whose requests go to `home`.
-struct Site {
-    nodes: Vec<TestNode>,
-    home: App,
-    other: App,
-    set_cookie: String,
-}
 
 impl Site {
-    async fn start(node_count: usize, sticky: &str) -> Site {
-        let (first, second) = (App::running().await, App::running().await);
-        let keys = rule_keys(&[&first, &second], &format!("protocol: http, sticky: {sticky}"));
-        let nodes = start_nodes(node_count, &keys).await;
-        let response = send(&nodes[0], 1, "GET /", &[]).await;
-        let set_cookie = header(&response, "set-cookie").unwrap().to_owned();
-        let (home, other) = if first.page_count() == 1 { (first, second) } else { (second, first) };
-        other.set_pages(Mode::Status(MOVED));
-        Site { nodes, home, other, set_cookie }
+    async fn with_sticky(node_count: usize, sticky: &str) -> Site {
+        let keys = format!("protocol: http, sticky: {sticky}");
+        let site = Site::with_keys(node_count, &keys, false).await;
+        assert!(site.set_cookie.is_some(), "the rule set no cookie");
+        site
     }
 
     /// The user's `Cookie` header, as if the cookie had been issued `age` seconds earlier.
-    fn cookie(&self, age: u32) -> String {
-        let (name, value) = self.set_cookie.split(';').next().unwrap().split_once('=').unwrap();
+    fn aged_cookie(&self, age: u32) -> String {
+        let (name, value) = self.cookie.strip_prefix("Cookie: ").unwrap().split_once('=').unwrap();
         let keys = CookieKeys::default();
         if self.nodes.len() > 1 {
             keys.publish(Keyring::from_secret(SECRET).unwrap().roots());
@@ -53,7 +37,7 @@ impl Site {
     async fn assert_status(&self, age: u32, expected: u16) {
         // Two requests, so that round robin cannot pass by chance.
         for node in self.nodes.iter().chain(&self.nodes) {
-            let response = send(node, 1, "GET /", &[&self.cookie(age)]).await;
+            let response = send(node, 1, "GET /", &[&self.aged_cookie(age)]).await;
             assert_eq!(status(&response), expected, "age {age}: {response}");
         }
     }
@@ -70,8 +54,9 @@ impl Site {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn old_default_cookie_stays_valid_on_all_nodes_when_a_drain_starts() {
-    let site = Site::start(3, "cookie").await;
-    assert!(!site.set_cookie.contains("Max-Age"), "{}", site.set_cookie);
+    let site = Site::with_sticky(3, "cookie").await;
+    let set_cookie = site.set_cookie.as_deref().unwrap();
+    assert!(!set_cookie.contains("Max-Age"), "{set_cookie}");
     site.assert_status(100 * HOUR, 200).await;
     let message = site.drain().await;
     assert!(message.contains("stay on it for up to 1h; to move them now"), "{message}");
@@ -80,7 +65,7 @@ async fn old_default_cookie_stays_valid_on_all_nodes_when_a_drain_starts() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn old_default_cookie_stays_valid_when_a_command_sets_weight_0() {
-    let site = Site::start(1, "cookie").await;
+    let site = Site::with_sticky(1, "cookie").await;
     let body = json!({ "backend": site.home.address.to_string(), "weight": 0 });
     let message = run_command(&site.nodes[0], CommandKind::SetWeight, body).await.unwrap();
     assert!(message.contains("`--cut`"), "{message}");
@@ -91,7 +76,7 @@ async fn old_default_cookie_stays_valid_when_a_command_sets_weight_0() {
 #[tokio::test(flavor = "multi_thread")]
 async fn configured_weight_0_releases_old_cookies_unless_ttl_is_0() {
     for (sticky, old_status) in [("cookie", MOVED), ("{ ttl: 0 }", 200)] {
-        let site = Site::start(1, sticky).await;
+        let site = Site::with_sticky(1, sticky).await;
         let keys = format!(
             "backends: [{{ address: '{}', weight: 0 }}, '{}'], protocol: http, sticky: {sticky}",
             site.home.address, site.other.address
@@ -107,7 +92,7 @@ async fn drain_reports_how_long_sticky_clients_stay() {
     for (sticky, expected) in
         [("{ ttl: 5m }", "for up to 5m;"), ("{ ttl: 0 }", "until their browser session ends;")]
     {
-        let message = Site::start(1, sticky).await.drain().await;
+        let message = Site::with_sticky(1, sticky).await.drain().await;
         assert!(message.contains(expected), "{message}");
     }
 }

@@ -11,13 +11,44 @@ mod sessions;
 
 use tidegate_admin::api_types::{Backend, Backends};
 
-use self::app::App;
+use self::app::{App, Mode};
 use crate::node::cluster::start_cluster;
-use crate::node::http::raw_http::{send, status};
+use crate::node::http::raw_http::{header, send, status};
 use crate::node::world::{TestNode, unique_host, wait_until, web_rule};
 
 /// A check that runs only at startup.
 const NO_FURTHER_CHECKS: &str = "health_check: { interval: 1h }";
+/// The status of the backend that the user of a [`Site`] does not belong to.
+const MOVED: u16 = 202;
+
+/// Two backends, and a user whose requests go to `home`.
+struct Site {
+    nodes: Vec<TestNode>,
+    home: App,
+    other: App,
+    set_cookie: Option<String>,
+    /// The user's `Cookie` header, which has a placeholder if the rule sets no cookie.
+    cookie: String,
+}
+
+impl Site {
+    /// Starts nodes whose rule has `keys`, and sends the user's first request.
+    async fn with_keys(node_count: usize, keys: &str, has_backup: bool) -> Site {
+        let (first, second) = (App::running().await, App::running().await);
+        let keys = if has_backup {
+            backup_keys(&first, &second, keys)
+        } else {
+            rule_keys(&[&first, &second], keys)
+        };
+        let nodes = start_nodes(node_count, &keys).await;
+        let response = send(&nodes[0], 1, "GET /", &[]).await;
+        let set_cookie = header(&response, "set-cookie");
+        let cookie = format!("Cookie: {}", set_cookie.unwrap_or("a=b").split(';').next().unwrap());
+        let (home, other) = if first.page_count() == 1 { (first, second) } else { (second, first) };
+        other.set_pages(Mode::Status(MOVED));
+        Site { nodes, home, other, set_cookie: set_cookie.map(str::to_owned), cookie }
+    }
+}
 
 fn rule_keys(apps: &[&App], keys: &str) -> String {
     let addresses: Vec<_> = apps.iter().map(|app| app.address.to_string()).collect();

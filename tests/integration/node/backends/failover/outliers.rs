@@ -6,7 +6,6 @@ use tokio::time::timeout;
 
 use super::app::{Mode, WORKING};
 use super::*;
-use crate::node::http::raw_http::header;
 
 /// Clients give up on a frozen backend after this time, by which its request is late.
 const CLIENT_TIMEOUT: Duration = Duration::from_millis(300);

@@ -6,36 +6,13 @@ use futures_util::future::join_all;
 
 use super::app::{Mode, WORKING};
 use super::*;
-use crate::node::http::raw_http::header;
 
 const COOKIE: &str = "protocol: http, sticky: cookie";
 const HASH: &str = "protocol: http, sticky: client";
-/// The status of the backend that the user does not belong to.
-const MOVED: u16 = 202;
-
-/// Two backends, and a user whose requests go to `home`.
-struct Site {
-    nodes: Vec<TestNode>,
-    home: App,
-    other: App,
-    cookie: String,
-}
 
 impl Site {
     async fn start(node_count: usize, keys: &str, has_backup: bool) -> Site {
-        let (first, second) = (App::running().await, App::running().await);
-        let keys = format!("{keys}, {NO_FURTHER_CHECKS}");
-        let keys = if has_backup {
-            backup_keys(&first, &second, &keys)
-        } else {
-            rule_keys(&[&first, &second], &keys)
-        };
-        let nodes = start_nodes(node_count, &keys).await;
-        let response = send(&nodes[0], 1, "GET /", &[]).await;
-        let cookie = header(&response, "set-cookie").unwrap_or("a=b").split(';').next().unwrap();
-        let (home, other) = if first.page_count() == 1 { (first, second) } else { (second, first) };
-        other.set_pages(Mode::Status(MOVED));
-        Site { nodes, home, other, cookie: format!("Cookie: {cookie}") }
+        Site::with_keys(node_count, &format!("{keys}, {NO_FURTHER_CHECKS}"), has_backup).await
     }
 
     /// Whether the user gets `expected` through every node.
