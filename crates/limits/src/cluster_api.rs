@@ -337,10 +337,8 @@ pub struct DelegatedCharge {
 pub struct LimitCatalog {
     /// All shared limits and their tiers.
     pub configured: BTreeSet<LimitId>,
-    /// Positional and previous IDs, and the current ID that each stands for.
+    /// The IDs from before a reload or from the previous process, and the current ID of each.
     pub aliases: BTreeMap<LimitId, LimitId>,
-    /// The aliases that are IDs from before a reload or from the previous process.
-    pub renames: BTreeMap<LimitId, LimitId>,
     /// The limits that are not tiers.
     pub base_limits: BTreeSet<LimitId>,
     /// The ID of each override tier, and of the limit that it belongs to.

@@ -71,7 +71,7 @@ impl Owners {
     /// members and their zones.
     pub fn digest(&self) -> u32 {
         let zones = self.zones.as_ref().map_or(0, |layout| layout.digest());
-        // Version 0.7.0 compares this digest with its own, which includes the 1.
+        // Version 0.8.0 compares this digest with its own, which includes the 1.
         (self.members_hash ^ zones).wrapping_add(1) as u32
     }
 

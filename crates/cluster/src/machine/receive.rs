@@ -227,9 +227,6 @@ impl GossipMachine {
             Record::Levels(levels) => {
                 self.limit_sync.receive_levels(now, peer.actor, &levels, &*self.deps.levels);
             }
-            Record::KeyRecords(records) => {
-                self.limit_sync.tables_mut().receive_key_records(now, &records, &*self.deps.levels);
-            }
             // A node that has left must not acknowledge usage, because it cannot pass it on.
             Record::Usage(_) if self.has_left() => {}
             Record::Usage(message) => {

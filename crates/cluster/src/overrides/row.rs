@@ -156,7 +156,7 @@ impl OverrideRow {
         match self {
             OverrideRow::Ban(row) => vec![Record::Ban(row).to_bytes()],
             OverrideRow::Drain(row) => vec![Record::Drain(row).to_bytes()],
-            // A closing drain is a pair of rows, as in `state.json` and as 0.7.0 sends it.
+            // A closing drain is a pair of rows, as in `state.json` and as 0.8.0 sends it.
             OverrideRow::CutDrain(row) => {
                 vec![Record::CutDrain(row.clone()).to_bytes(), Record::Drain(row).to_bytes()]
             }

@@ -1,7 +1,7 @@
 //! Traffic splits: overrides of the weights of a route's groups.
 //!
 //! A split is stored as the removal of a backend that cannot exist, such as
-//! `80.20.FINGERPRINT.split.invalid:1`. Version 0.7.0 and `state.json` have the same
+//! `80.20.FINGERPRINT.split.invalid:1`. Version 0.8.0 and `state.json` have the same
 //! form. All weights are in one row, so no node sees half of a split. A reset is a
 //! row without weights. The weight of an inline group has the form `80-HASH`.
 //!

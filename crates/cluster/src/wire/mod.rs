@@ -12,7 +12,6 @@
 pub mod cipher;
 pub mod encoding;
 pub mod header;
-pub mod key_records;
 pub mod limits;
 pub mod overrides;
 pub mod permits;

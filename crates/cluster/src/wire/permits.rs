@@ -220,7 +220,7 @@ fn unpack_recall(flags: u8) -> Option<u8> {
     (flags & 4 != 0).then_some(flags >> 3)
 }
 
-/// Moves the rows' optional parts to a second list, where 0.7.0 reads them.
+/// Moves the rows' optional parts to a second list, because a released row cannot grow.
 fn split_extensions<R, E>(rows: Vec<(R, Option<E>)>) -> (Vec<R>, Vec<Option<E>>) {
     let (rows, mut extensions): (Vec<_>, Vec<_>) = rows.into_iter().unzip();
     if extensions.iter().all(Option::is_none) {

@@ -156,7 +156,7 @@ pub(super) struct Accounting {
     pub(super) has_plans: bool,
 }
 
-/// IDs by which other nodes may know a limit that is part of a list.
+/// The other IDs of a limit that is part of a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct AlternateIds {
     pub(super) identity: LimitIdentity,

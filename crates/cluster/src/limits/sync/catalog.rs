@@ -1,7 +1,6 @@
 //! Translates between the IDs of a limit, and follows reloads and restarts that change them.
 //!
-//! Tables use a limit's stable ID. A peer that has not reloaded yet may use its previous ID. A 0.7.0
-//! node uses the limit's position in the configuration until it has received a usage message.
+//! Tables use a limit's stable ID. A peer that has not reloaded yet may use its previous ID.
 
 use std::sync::Arc;
 use std::time::Instant;

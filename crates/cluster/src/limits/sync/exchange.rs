@@ -62,8 +62,7 @@ impl LimitSync {
             Some(_) => None,
         };
         // `same_view` means that both nodes select the same owners for every key.
-        let same_view = message.owners_digest == self.tables.owners().digest()
-            && !message.extension.separates_tiers;
+        let same_view = message.owners_digest == self.tables.owners().digest();
         let mut to_poll = None;
         if let Some(origin) = origin {
             self.catch_up.record_header(now, origin, &message);

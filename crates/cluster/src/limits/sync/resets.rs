@@ -104,7 +104,7 @@ impl Resets {
             _ => None,
         };
         Extension {
-            separates_tiers: false,
+            padding: 0,
             resets_logged: log.last_position(),
             resets_applied: positions.map_or(0, |positions| positions.applied),
             resets,

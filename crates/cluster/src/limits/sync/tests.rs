@@ -11,7 +11,6 @@ use super::tables::limit_tables::{
 use super::*;
 use crate::limits::owners::{KeyOwners, Owners};
 use crate::routes::Routes;
-use crate::wire::key_records::{KeyRecordRow, KeyRecords};
 use crate::wire::limits::{
     LevelRow, Levels as LevelRows, LowKeyRow, LowKeys, ReportRow, Reports, WireAlgorithm,
 };
@@ -416,43 +415,6 @@ fn reports_over_budget_are_sent_at_next_poll() {
     node1.limiter.spend(1, 20);
     node1.sync.poll(now + BUSY_POLL_INTERVAL, &node1.limiter, &node1.limiter, 0);
     assert_eq!(node1.limiter.reports.lock().len(), 1);
-}
-
-/// Version 0.7.0 changes its placement, or disables concurrent claims and leases, unless the status
-/// messages of each peer end in these fields.
-#[test]
-fn status_messages_have_the_fields_that_the_previous_release_checks() {
-    let (extension, empty_lists, holdings, renewals) = ([1, 0, 0, 0, 0], [0, 0], [1, 0, 0], [1, 0]);
-    let fields = [&extension[..], &empty_lists, &holdings, &renewals].concat();
-    // Other messages follow in the same payload.
-    let has_fields = |payload: &[u8]| payload.windows(fields.len()).any(|bytes| bytes == fields);
-    let (now, routes) = (time::now(), &mut Routes::default());
-    let [mut node1, mut node2] = [1, 2].map(|node| Node::new(node, now));
-    node1.sync.set_peers(now, &[actor(2)].into(), &node1.limiter);
-    node1.sync.transport.links.send(now, actor(2), Request::Status);
-    let (_, request) =
-        node1.sync.run_exchange(now, routes, &node1.limiter, &node1.limiter).remove(0);
-    assert!(has_fields(&request), "{request:?}");
-
-    let Record::Usage(message) = decode_records(&request).unwrap().remove(0) else { panic!() };
-    node2.sync.receive_usage(now, actor(1), message, routes, &node2.limiter, &node2.limiter);
-    let (_, response) =
-        node2.sync.run_exchange(now, routes, &node2.limiter, &node2.limiter).remove(0);
-    assert!(has_fields(&response), "{response:?}");
-}
-
-#[test]
-fn key_records_keep_usage_if_quotas_differ() {
-    let (now, key) = (time::now(), KeyHash(7));
-    for burst in [100.0_f32, 200.0, 400.0] {
-        let mut node = Node::new(1, now);
-        let algorithm = WireAlgorithm::Bucket { rate: 0.001, burst: burst.into() };
-        let row = KeyRecordRow { key: key.0.to_be_bytes(), level: burst - 6.0, totals: Vec::new() };
-        let records = KeyRecords { limit: LIMIT.0, algorithm, actors: Vec::new(), rows: vec![row] };
-        node.sync.tables.receive_key_records(now, &records, &node.limiter);
-        let level = node.sync.tables.level(now, LIMIT, key, &Meter::new(ALGORITHM, 0));
-        assert_eq!(level.map(f64::round), Some(194.0), "sender's burst {burst}");
-    }
 }
 
 #[test]

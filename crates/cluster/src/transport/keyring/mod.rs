@@ -383,7 +383,7 @@ impl Keyring {
             let words: Vec<&str> = line.split_whitespace().collect();
             match words.as_slice() {
                 [] => {}
-                // These lines are comments, so that 0.7.0 accepts the file.
+                // These lines are comments, because an unknown line makes a key file invalid.
                 ["#", "retired", id, digits] if retired.len() < MAX_KEYS => {
                     retired.extend(id.parse::<KeyId>().ok().zip(decode_hex::<SECRET_LEN>(digits)));
                 }
@@ -505,7 +505,7 @@ mod tests {
         };
         assert_eq!(times(&ring)[..4], [None, None, Some(29), Some(28)]);
         assert_eq!(ring.retired_at.len(), MAX_KEYS);
-        // Version 0.7.0 drops the times, and a secret without its time must not decrypt forever.
+        // A file of 0.7.0 has no times, and a secret without its time must not decrypt forever.
         let rewritten = Keyring::parse(&ring.to_text().replace("retired-at", "unknown")).unwrap();
         assert_eq!(times(&rewritten), [None, None]);
         ring.remove(id(2)).unwrap();

@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 use tidegate_base::common::id::stable_hash;
 
-/// Maximum number of remembered keys. It keeps a key file within the read limit of 0.7.0.
+/// Maximum number of remembered keys. It keeps a key file within its size limit.
 const MAX_RECORDS: usize = 1000;
 
 /// One record per key, oldest first. The names are a wire format.

@@ -1,4 +1,4 @@
-//! Encodes a required field as `Some`, because 0.7.0 reads it as an `Option`.
+//! Encodes a required field as `Some`, because 0.8.0 requires the tag of an `Option` before it.
 
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};

@@ -42,7 +42,6 @@ pub use sessions::{DuplicateId, SessionChallenge};
 pub use tickets::{TicketRow, TicketsDigest};
 
 use super::encoding::{Undecodable, decode, encode};
-use super::key_records::KeyRecords;
 use super::limits::{Levels, LowKeys, Reports};
 use super::overrides::{BackendRow, BanRow, DrainRow, OverridesDigest, PullOverrides};
 use super::permits::{
@@ -137,8 +136,6 @@ table! {
         21 = Levels(Levels);
         /// Keys of one limit that have few tokens left.
         22 = LowKeys(LowKeys);
-        /// Records of keys, from a 0.7.0 node. That version also uses the numbers 23 and 24.
-        25 = KeyRecords(KeyRecords);
         /// A request or response about the usage of rate limits.
         26 = Usage(UsageMessage);
         /// Request to prove that a boot is running.

@@ -10,7 +10,7 @@ pub const MAX_CLAIMS_WITH_HOLDINGS: usize = 15;
 pub struct HoldingsList {
     /// One entry for each row of a [`Request::Claims`](super::Request::Claims).
     pub rows: Vec<Holdings>,
-    /// Always 0. Version 0.7.0 reads the length of another list here.
+    /// Always 0. Version 0.8.0 requires this byte.
     pub padding: u8,
 }
 
@@ -21,7 +21,7 @@ pub struct Holdings {
     pub in_flight: u32,
     /// The sequence number of the oldest of those claims.
     pub in_flight_since: u32,
-    /// Always 0. Version 0.7.0 reads three fields here.
+    /// Always 0. Version 0.8.0 requires these bytes.
     pub padding: [u8; 3],
     /// No other limit can reject the requests that hold or want tokens.
     pub is_certain: bool,

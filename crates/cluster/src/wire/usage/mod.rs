@@ -54,20 +54,18 @@ pub struct UsageMessage {
     /// The sender's progress through the logs of resets.
     #[serde(with = "always_some")]
     pub extension: Extension,
-    /// [`ClaimRow::recent`] of each row in a [`Request::Claims`]. Empty if no row has admissions.
+    /// [`ClaimRow::recent`] of each row in a [`Request::Claims`]. Empty if no row has admissions or
+    /// terms.
     #[serde(default)]
     pub recent: Vec<u32>,
     /// [`ClaimRow::terms`] of each row in a [`Request::Claims`]. Empty if all rows have the default.
-    /// Version 0.7.0 rejects a message that has entries here, but none in `recent`.
     #[serde(default)]
     pub terms: Vec<ClaimTerms>,
-    /// [`ClaimRow::holdings`] of each row. Version 0.7.0 sends concurrent claims only if each peer
-    /// includes this field in its status messages.
+    /// [`ClaimRow::holdings`] of each row.
     #[serde(default)]
     pub holdings: Option<HoldingsList>,
     /// [`GrantRow::renews_lease`] or [`ClaimRow::is_awaited`] of each row, starting at the lowest
-    /// bit. Version 0.7.0 grants leases only if each peer includes this field in its status
-    /// messages, and ignores it in claims.
+    /// bit.
     #[serde(default)]
     pub renewals: Option<u32>,
 }
@@ -105,8 +103,8 @@ impl Serialize for UsageMessage {
 }
 
 impl UsageMessage {
-    /// Copies the optional fields of rows to the lists at the end of the message, where 0.7.0 reads
-    /// them. Call this before encoding. Fields that no row needs are omitted.
+    /// Copies the optional fields of rows to the lists at the end of the message, because a row
+    /// cannot grow. Call this before encoding. Fields that no row needs are omitted.
     pub fn pack_rows(&mut self) {
         match &self.body {
             Body::Request(Request::Claims(_, rows)) => {
@@ -124,11 +122,6 @@ impl UsageMessage {
             }
             Body::Response(Response::Grants { rows, .. }) => {
                 self.renewals = pack_bits(rows.iter().map(|row| row.renews_lease));
-            }
-            // Version 0.7.0 checks that both fields are present.
-            Body::Request(Request::Status) | Body::Response(Response::Status { .. }) => {
-                self.holdings = Some(HoldingsList::default());
-                self.renewals = Some(0);
             }
             _ => {}
         }
@@ -167,9 +160,8 @@ fn unpack_bits(bits: Option<u32>) -> impl Iterator<Item = bool> {
 /// The sender's progress through its own log of resets and the recipient's log.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Extension {
-    /// The sender gives override tiers their own owners, which its digest does not show. Only 0.7.0
-    /// does that, after a new peer has been slow to respond.
-    pub separates_tiers: bool,
+    /// Always 0. It keeps the later fields at their positions in the released format.
+    pub padding: u8,
     /// The position of the last reset in the sender's log.
     pub resets_logged: u32,
     /// The position up to which the sender has applied the recipient's log.
@@ -231,7 +223,7 @@ pub enum Request {
     Fetch(u64, Vec<[u8; 8]>),
     /// Delivers usage to an owner.
     Store(UsageRecords),
-    /// Keeps the next variant at the position at which 0.7.0 reads it.
+    /// Keeps the next variant at its position in the released format.
     Reserved(Never),
     /// Recalls the leases of slow limits, or grants them.
     Recalls(Recalls),
@@ -269,7 +261,7 @@ pub enum Response {
     Fetched(Vec<FetchedRow>, Option<UsageRecords>),
     /// The response to [`Request::Store`].
     Stored,
-    /// Keeps the next variant at the position at which 0.7.0 reads it.
+    /// Keeps the next variant at its position in the released format.
     Reserved(Never),
     /// The response to [`Request::Recalls`].
     Recalled(RecallProgress),

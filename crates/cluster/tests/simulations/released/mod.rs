@@ -262,14 +262,6 @@ fn released_records_round_trip() {
     }
 }
 
-/// A 0.7.0 node sends a token request to a new peer that has been slow to respond.
-#[test]
-fn token_request_does_not_hide_the_other_records_of_its_datagram() {
-    let released = released_samples();
-    let payload = [&released["token-ask"][..], &released["levels"]].concat();
-    assert_eq!(decode_records(&payload), decode_records(&released["levels"]));
-}
-
 #[test]
 fn non_record_samples_match_released_bytes() {
     let released = released_samples();

@@ -8,7 +8,6 @@ use tidegate_cluster::overrides::{
 };
 use tidegate_cluster::permits::{QueueReport, RelativeRank};
 use tidegate_cluster::state::{self, SavedState};
-use tidegate_cluster::wire::key_records::{KeyRecordRow, KeyRecords};
 use tidegate_cluster::wire::limits::{
     LevelRow, Levels, LowKeyRow, LowKeys, ReportRow, Reports, WireAlgorithm,
 };
@@ -53,7 +52,7 @@ pub(super) fn peer_identity() -> Identity {
 
 /// Sample node metadata with these gossip key IDs and this push/pull address.
 fn meta(keys: Vec<u8>, sync: Option<&str>) -> Meta {
-    let (name, digest, version) = ("n1".to_owned(), "d1".to_owned(), "0.7.0".to_owned());
+    let (name, digest, version) = ("n1".to_owned(), "d1".to_owned(), "0.8.0".to_owned());
     let sync = sync.map(|sync| sync.parse().unwrap());
     Meta { actor: LOCAL, seq: 1, name, digest, version, keys, sync }
 }
@@ -356,21 +355,12 @@ pub(super) fn sample_records() -> Vec<(&'static str, Record)> {
             }),
         ),
         ("cut-drain", Record::CutDrain(drain(Some(7)))),
-        (
-            "key-records",
-            Record::KeyRecords(KeyRecords {
-                limit: 9,
-                algorithm: WireAlgorithm::Window { limit: 10, window_ms: 60_000 },
-                actors: vec![PEER],
-                rows: vec![KeyRecordRow { key: KEY, level: 1.5, totals: vec![(0, 300)] }; 2],
-            }),
-        ),
-        ("usage-status", usage(Body::Request(Request::Status))),
+        ("usage-status", with_empty_fields(Body::Request(Request::Status))),
         ("usage-claims", usage(Body::Request(Request::Claims(LIMIT, vec![CLAIM])))),
         ("usage-fetch", usage(Body::Request(Request::Fetch(9, vec![KEY])))),
         ("usage-store", usage(Body::Request(Request::Store(usage_records())))),
         ("usage-stale", usage(Body::Response(Response::Stale))),
-        ("usage-in-sync", usage(Body::Response(Response::Status { in_sync: true }))),
+        ("usage-in-sync", with_empty_fields(Body::Response(Response::Status { in_sync: true }))),
         (
             "usage-grants",
             usage(Body::Response(Response::Grants { window_left_ms: 500, rows: vec![GRANT] })),
@@ -468,6 +458,13 @@ fn usage(body: Body) -> Record {
     };
     message.pack_rows();
     Record::Usage(message)
+}
+
+/// Like [`usage`], with the empty fields that 0.8.0 appends to a status message but does not read.
+fn with_empty_fields(body: Body) -> Record {
+    let Record::Usage(message) = usage(body) else { unreachable!() };
+    let holdings = Some(HoldingsList::default());
+    Record::Usage(UsageMessage { holdings, renewals: Some(0), ..message })
 }
 
 /// Like [`usage`], with the holdings of the first row.

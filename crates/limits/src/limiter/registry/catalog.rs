@@ -13,8 +13,7 @@ use crate::limiter::tiers::tier_name;
 use crate::plan::LimitScope;
 
 /// Builds the ID mappings for peers that know a limit by another ID: its ID before a reload or
-/// restart, or its position in the list, which a 0.7.0 node sends to a new peer. An alias never
-/// shadows a current ID.
+/// restart. An alias never shadows a current ID.
 pub(super) fn build_catalog(
     shared: &HashMap<LimitId, Arc<Limiter>>,
     all: &[Arc<Limiter>],
@@ -23,8 +22,7 @@ pub(super) fn build_catalog(
     let mut catalog = LimitCatalog::default();
     let node_limiters = all.iter().filter(|limiter| limiter.plan().scope == LimitScope::Node);
     catalog.node_limits.extend(node_limiters.map(|limiter| limiter.family()));
-    catalog.renames.extend(renames.iter().filter(|(_, new)| shared.contains_key(*new)));
-    catalog.aliases.extend(&catalog.renames);
+    catalog.aliases.extend(renames.iter().filter(|(_, new)| shared.contains_key(*new)));
     for (id, limiter) in shared {
         match limiter.parent {
             Some(parent) => _ = catalog.parents.insert(*id, parent),
@@ -42,14 +40,9 @@ pub(super) fn build_catalog(
             catalog.plans.insert(*id, Arc::clone(&index.plans));
         }
         catalog.configured.insert(*id);
-        let Some(alternate) = limiter.alternate_ids() else { continue };
-        if !shared.contains_key(&alternate.positional) {
-            catalog.aliases.insert(alternate.positional, *id);
-        }
-        if let Some(previous) = alternate.previous
+        if let Some(previous) = limiter.alternate_ids().and_then(|ids| ids.previous)
             && !shared.contains_key(&previous)
         {
-            catalog.renames.insert(previous, *id);
             catalog.aliases.insert(previous, *id);
         }
     }

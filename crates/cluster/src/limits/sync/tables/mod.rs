@@ -164,8 +164,8 @@ impl OwnerTables {
     /// Returns whether `catalog` renames a limit that the previous catalog did not.
     pub(super) fn replace_catalog(&mut self, catalog: Arc<LimitCatalog>) -> bool {
         let previous = self.catalog.replace(Arc::clone(&catalog));
-        catalog.renames.iter().any(|(old, new)| {
-            previous.as_ref().is_none_or(|previous| previous.renames.get(old) != Some(new))
+        catalog.aliases.iter().any(|(old, new)| {
+            previous.as_ref().is_none_or(|previous| previous.aliases.get(old) != Some(new))
         })
     }
 

@@ -12,8 +12,6 @@ use super::{MIN_REFILL_TIME, OwnerTables, SCAN_STEP};
 use crate::limits::owner_table::KeyCopy;
 use crate::limits::usage_file;
 use crate::limits::usage_file::{Table, UsageFile, UsageFileError};
-use crate::wire::key_records::{KeyRecords, MAX_ACTORS};
-use crate::wire::limits::WireAlgorithm;
 use crate::wire::usage::{LimitInfo, MAX_RECORD_BYTES, RecordsBuilder, UsageRecords};
 
 /// The work of visiting a table during a snapshot, expressed in table entries.
@@ -275,48 +273,4 @@ impl OwnerTables {
             |&(reporter, total, share)| Some((self.reporters.actor(reporter)?, total, share));
         copy.totals.iter().filter_map(with_actor).collect()
     }
-
-    /// Merges the usage that a 0.7.0 node hands over in [`KeyRecords`].
-    pub fn receive_key_records(
-        &mut self,
-        now: Instant,
-        records: &KeyRecords,
-        levels: &dyn LevelSink,
-    ) {
-        let limit = self.resolve_limit_id(records.limit);
-        let Some(meter) = self.ensure_table(now, limit, Some(records.algorithm), levels) else {
-            return;
-        };
-        // Levels are relative to the sender's quota, which may differ from the local quota. A
-        // partition is assumed to reduce both quotas by the same factor.
-        let local_burst = self.tables.get(&limit).and_then(|table| full_burst(table.algorithm));
-        let Some((sender, local)) = full_burst(records.algorithm).zip(local_burst) else { return };
-        let sender_burst = sender * (meter.burst() / local);
-        let actors = records.actors.iter().take(MAX_ACTORS);
-        let reporters: Vec<_> =
-            actors.map(|actor| self.reporters.get_or_assign(now, *actor)).collect();
-        for row in records.rows.iter().filter(|row| row.level.is_finite()) {
-            // These records have no per-node shares of the usage, so each share is 0.
-            let totals = row.totals.iter().filter_map(|&(index, total)| {
-                Some(((*reporters.get(usize::from(index))?)?, total, 0.0))
-            });
-            let (key, used) =
-                (KeyHash::from_be_bytes(row.key), sender_burst - f64::from(row.level));
-            // A starting node also sends these records, before it has read any reset log.
-            if self.resets.has_reset_after(0, key) {
-                continue;
-            }
-            self.merge_copy(
-                now,
-                (limit, &meter),
-                &KeyCopy { key, used, totals: totals.collect() },
-                levels,
-            );
-        }
-    }
-}
-
-/// The configured size of a bucket or window, or `None` if `algorithm` is invalid.
-fn full_burst(algorithm: WireAlgorithm) -> Option<f64> {
-    Some(Meter::new(algorithm.to_algorithm()?, 0).burst())
 }

@@ -140,7 +140,7 @@ impl OwnerTables {
     ) {
         let Some(catalog) = &self.catalog else { return };
         let family = self.owners.family(from);
-        let Some(&parent) = catalog.renames.get(&family) else { return };
+        let Some(&parent) = catalog.aliases.get(&family) else { return };
         if family == from {
             return;
         }
