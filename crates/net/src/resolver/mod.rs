@@ -274,13 +274,6 @@ impl Resolver {
         Err(LookupFailure { error: ResolveError::NoAddress(Arc::clone(name)), is_denied })
     }
 
-    /// Predicts [`Resolved::is_container`] from the first query that a lookup of `name` sends.
-    pub fn may_be_container(&self, name: &str) -> bool {
-        let Ok(servers) = self.name_servers() else { return false };
-        let candidates = servers.settings.candidate_names(name);
-        candidates.first().is_some_and(|candidate| is_container_name(name, candidate))
-    }
-
     /// Whether `/etc/hosts` lists `name`.
     pub fn is_in_hosts_file(&self, name: &str) -> bool {
         let text = read_optional_file(&self.hosts).unwrap_or_default();

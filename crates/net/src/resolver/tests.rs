@@ -579,20 +579,19 @@ async fn only_a_bare_label_from_dns_is_a_container_name() {
     }
     let (docker, kubernetes) =
         ("search default.svc\noptions ndots:0", "search default.svc\noptions ndots:5");
-    for (options, name, is_container, is_predicted) in [
-        (docker, "shop", true, true),
-        (docker, "shop.test", false, false),
-        (docker, "api", false, true),
-        (docker, "pinned", false, true),
-        (kubernetes, "api", false, false),
-        (kubernetes, "shop", true, false),
-        ("search dns.podman", "web", true, true),
+    for (options, name, is_container) in [
+        (docker, "shop", true),
+        (docker, "shop.test", false),
+        (docker, "api", false),
+        (docker, "pinned", false),
+        (kubernetes, "api", false),
+        (kubernetes, "shop", true),
+        ("search dns.podman", "web", true),
     ] {
         let fixture = Fixture::new(port, &format!("nameserver 127.0.0.1\n{options}\n"));
         fs::write(&fixture.hosts, "10.0.0.2 pinned\n").unwrap();
         let resolved = fixture.resolve(name).await.unwrap();
         assert_eq!(resolved.is_container, is_container, "{options}: {name}");
-        assert_eq!(fixture.resolver.may_be_container(name), is_predicted, "{options}: {name}");
     }
 }
 

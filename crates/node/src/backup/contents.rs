@@ -68,7 +68,7 @@ impl Contents {
             credentials: Import::default(),
             usage: UsageFile::default(),
         };
-        // Version 0.7.0 saves no salt, and a plaintext cluster gets a key after its restore. The
+        // A backup of 0.7.0 has no salt, and a plaintext cluster gets a key after its restore. The
         // usage of a later version follows with its own salt.
         let keys = format!("{SECRETS_DIR}/{}", Secret::Keys.file_name());
         if let Some(address) = contents.manifest.address

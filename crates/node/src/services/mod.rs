@@ -71,10 +71,7 @@ pub(crate) struct LoadedState {
     pub(crate) credential_entries: Option<u64>,
     /// The summary of its gossip keys.
     pub(crate) gossip_keys: String,
-    /// Always true. Without it, 0.7.0 rejects an upgrade while the key file has a retired key.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) remembers_retired_keys: bool,
-    /// Whether its version derives the gossip key from a secret.
+    /// Always true, and never read. Without it, 0.8.0 rejects an upgrade that removes a cluster secret.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) reads_cluster_secret: bool,
 }

@@ -7,7 +7,6 @@ use tidegate_base::common::{LimitId, stable_hash};
 use tidegate_limits::usage_ids::{ListId, ListTraits, Salt, UsageIds};
 
 use super::pairing::{find_predecessors, route_identity};
-use super::previous::derived_salt;
 
 /// Maximum number of lists in a response, which must not exceed 1 MiB. A list takes up to 200 bytes.
 const MAX_LISTS: usize = 4096;
@@ -79,17 +78,6 @@ pub(super) fn adopt(own: &UsageIds, peer: &PeerIds) -> UsageIds {
         salt: Salt { value, weight, ..own.salt },
         lists: lists.map(|(index, list)| *adopted.get(&index).unwrap_or(list)).collect(),
         needs_rebuild: own.needs_rebuild || value != own.salt.value || !adopted.is_empty(),
-        is_tentative: false,
-        ..own.clone()
-    }
-}
-
-/// Returns `own` with the salt `value`, which a peer of 0.7.0 derives from its settings. That peer's
-/// usage is assumed to be significant, so that the next node without usage also takes this salt.
-pub(super) fn adopt_derived_salt(own: &UsageIds, value: u64) -> UsageIds {
-    UsageIds {
-        salt: derived_salt(value, true),
-        needs_rebuild: own.needs_rebuild || value != own.salt.value,
         is_tentative: false,
         ..own.clone()
     }

@@ -19,7 +19,7 @@ const UNKNOWN_ADMISSIONS: u64 = 10_000;
 /// The knowledge of how the usage that this process will restore was counted.
 pub(crate) enum PreviousUsage {
     Known(UsageIds),
-    /// Version 0.7.0 saves no IDs, and derives its salt from its `cluster` section.
+    /// A file of 0.7.0 or earlier has no IDs, and its salt follows from the `cluster` section.
     Derived {
         is_clustered: bool,
         is_plaintext: bool,
@@ -78,7 +78,7 @@ pub(crate) fn inherit(plan: &Plan, previous: Option<PreviousUsage>, limiters: &L
     limiters.set_usage_ids(UsageIds { salt, is_tentative, ..ids });
 }
 
-/// The salt `value` of a 0.7.0 process, which counts no weight.
+/// The salt `value` of usage that was saved without a weight.
 pub(crate) fn derived_salt(value: u64, is_clustered: bool) -> Salt {
     Salt { value, weight: 0, is_clustered }.after(UNKNOWN_ADMISSIONS)
 }

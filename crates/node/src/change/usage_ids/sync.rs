@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use super::agreement::{self, PeerIds};
 use crate::change::snapshots::SnapshotPublisher;
 use crate::peers::exchange::{Exchange, Outcome, Topic};
-use crate::peers::peer_calls::{PeerQuery, ResponseEnvelope, parse_envelope};
+use crate::peers::peer_calls::{PeerQuery, parse_envelope};
 use crate::state::NodeHandles;
 
 const LOG_TARGET: &str = "tidegate::node::usage_ids";
@@ -53,38 +53,23 @@ impl UsageIdSync {
     async fn adopt_from_peers(&self, cluster: &Cluster) -> bool {
         let select = |peers: &mut Vec<&MemberView>| peers.truncate(MAX_STARTUP_PEERS);
         let responses = self.node.peers.call_representatives(&PeerQuery::UsageIds, select).await;
-        let mut responses = Vec::from_iter(
-            responses.into_iter().map(|response| (response.node, Report::parse(response.result))),
-        );
-        // A peer that reports its salt is more reliable than an assumption about an older peer.
-        responses.sort_by_key(|(_, report)| !matches!(report, Report::Ids(_)));
         let mut is_done = responses.is_empty() && !cluster.has_active_peer();
         let members = cluster.members();
-        for (name, report) in responses {
-            if let Some(peer) = members.iter().find(|member| member.name == name) {
-                self.adopt(peer, &report);
-                is_done |= report.outcome(peer) != Outcome::Failed;
+        for response in responses {
+            if let Some(peer) = members.iter().find(|member| member.name == response.node)
+                && let Some(ids) = parse_ids(response.result)
+            {
+                self.adopt(peer, &ids);
+                is_done = true;
             }
         }
         is_done
     }
 
     /// The caller holds the `listeners` lock.
-    fn adopt(&self, peer: &MemberView, report: &Report) {
+    fn adopt(&self, peer: &MemberView, ids: &PeerIds) {
         let Some(own) = self.limiters.weighed_usage_ids() else { return };
-        let next = match (report, &self.node.config.boot_plan.cluster) {
-            (Report::Ids(ids), _) => agreement::adopt(&own, ids),
-            // Version 0.7.0 cannot adopt a salt, so a newcomer takes the salt that it derives.
-            (Report::Unsupported, Some(cluster)) if own.is_tentative && has_metadata(peer) => {
-                let value = if peer.keys.is_empty() {
-                    cluster.plaintext_salt()
-                } else {
-                    cluster.client_salt()
-                };
-                agreement::adopt_derived_salt(&own, value)
-            }
-            _ => return,
-        };
+        let next = agreement::adopt(&own, ids);
         let needs_rebuild = next.needs_rebuild;
         self.limiters.set_usage_ids(next);
         if needs_rebuild {
@@ -105,44 +90,16 @@ impl Exchange for UsageIdSync {
     async fn exchange(self: Arc<Self>, peer: &MemberView) -> Outcome {
         let mut responses =
             self.node.peers.call_peers(Some(&peer.name), &PeerQuery::UsageIds).await;
-        let report =
-            responses.pop().map_or(Report::Failed, |response| Report::parse(response.result));
-        let _guard = self.snapshots.listeners.lock().await;
-        self.adopt(peer, &report);
-        report.outcome(peer)
-    }
-}
-
-/// The result of [`PeerQuery::UsageIds`].
-enum Report {
-    Ids(PeerIds),
-    Unsupported,
-    Failed,
-}
-
-impl Report {
-    fn outcome(&self, peer: &MemberView) -> Outcome {
-        match self {
-            Report::Ids(_) => Outcome::Done,
-            Report::Unsupported if has_metadata(peer) => Outcome::Unsupported,
-            Report::Unsupported | Report::Failed => Outcome::Failed,
-        }
-    }
-
-    fn parse(result: Result<Vec<u8>, CallError>) -> Self {
-        let bytes = match result {
-            Ok(bytes) => bytes,
-            Err(CallError::Unsupported) => return Report::Unsupported,
-            Err(_) => return Report::Failed,
+        let Some(ids) = responses.pop().and_then(|response| parse_ids(response.result)) else {
+            return Outcome::Failed;
         };
-        if matches!(serde_json::from_slice(&bytes), Ok(ResponseEnvelope::UnknownQuestion)) {
-            return Report::Unsupported;
-        }
-        parse_envelope(&bytes).map_or(Report::Failed, Report::Ids)
+        let _guard = self.snapshots.listeners.lock().await;
+        self.adopt(peer, &ids);
+        Outcome::Done
     }
 }
 
-/// Whether the peer's version and keys are known.
-fn has_metadata(peer: &MemberView) -> bool {
-    !peer.version.is_empty()
+/// Parses the result of [`PeerQuery::UsageIds`]. Returns `None` if the call has failed.
+fn parse_ids(result: Result<Vec<u8>, CallError>) -> Option<PeerIds> {
+    parse_envelope(&result.ok()?).ok()
 }

@@ -4,7 +4,7 @@ use tidegate_config::Plan;
 use tidegate_limits::request_limits::list_identities;
 use tidegate_limits::usage_ids::Salt;
 
-use super::agreement::{PeerIds, adopt, adopt_derived_salt, digest};
+use super::agreement::{PeerIds, adopt, digest};
 use super::*;
 
 /// `rule` is `NAME@ADDRESS`, with an optional name, followed by routes of the form
@@ -205,16 +205,4 @@ fn salt_of_a_used_cluster_prevails_over_a_standalone_node_and_that_over_a_new_no
         assert!(adopted.needs_rebuild && adopted.salt.value == pair[1].salt.value);
         assert!(!adopt(&pair[1], &PeerIds::new(&pair[0])).needs_rebuild);
     }
-}
-
-/// Nodes without saved usage restart in turn with a first key, and the first one serves no client.
-#[test]
-fn salt_from_a_peer_of_the_previous_release_prevails_over_a_new_node() {
-    let (plaintext, from_key) = (1, 2);
-    let salt = Salt { value: from_key, weight: 0, is_clustered: true };
-    let new = UsageIds { salt, is_tentative: true, ..UsageIds::default() };
-    let first = adopt_derived_salt(&new, plaintext);
-    assert!(first.needs_rebuild);
-    assert_eq!(adopt(&new, &PeerIds::new(&first)).salt.value, plaintext);
-    assert_eq!(adopt(&first, &PeerIds::new(&new)).salt.value, plaintext);
 }

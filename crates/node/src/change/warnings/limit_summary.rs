@@ -29,7 +29,7 @@ use crate::change::usage_ids::ListIds;
 pub(crate) struct LimitSummary {
     /// A hash of the cluster's label and salt, or `None` for a standalone node.
     pub(super) cluster: Option<u64>,
-    /// The cluster's label. `None` from 0.7.0.
+    /// The cluster's label, or `None` for a standalone node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) label: Option<String>,
     /// The ID and the limits of each rule, route and shared limit.
@@ -101,10 +101,6 @@ impl LimitSummary {
 
     pub(crate) fn label(&self) -> Option<&str> {
         self.label.as_deref()
-    }
-
-    pub(crate) fn identities(&self) -> Vec<LimitIdentity> {
-        self.lists.iter().flat_map(|(_, limits)| limits).map(|limit| limit.identity).collect()
     }
 
     /// Adds the rule's own limits, the limits of each route, and the shared limits, each as a

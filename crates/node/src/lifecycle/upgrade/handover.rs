@@ -239,7 +239,7 @@ impl Attempt<'_> {
             udp_listeners: listen_addresses(&upgrader.node.config.plan(), Transport::Udp).collect(),
             quic_listeners,
             limits: running_limits(&upgrader.node.config, &upgrader.limiters),
-            usage_ids: upgrader.limiters.weighed_usage_ids(),
+            usage_ids: upgrader.limiters.weighed_usage_ids().unwrap_or_default(),
             client: client.as_ref().map(|client| client.address),
             client_token: client.and_then(|client| client.token),
             admin_token: upgrader.admin_servers.generated_token.clone(),

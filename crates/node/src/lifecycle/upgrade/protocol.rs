@@ -139,9 +139,8 @@ pub(super) struct Offer {
     pub(super) quic_listeners: Vec<SocketAddr>,
     /// The running rate limits.
     pub(super) limits: LimitSummary,
-    /// The salt and the IDs under which they count. `None` from 0.7.0.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) usage_ids: Option<UsageIds>,
+    /// The salt and the IDs under which they count.
+    pub(super) usage_ids: UsageIds,
     /// The admin client that requested the upgrade, if it is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) client: Option<IpAddr>,
@@ -185,7 +184,8 @@ pub(crate) struct Prepared {
     /// The addresses on which it serves or drains HTTP/3.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) quic_listeners: Vec<SocketAddr>,
-    /// Always true. Without it, 0.7.0 rejects an upgrade while a backend name does not resolve.
+    /// Always true, and never read. Version 0.8.0 cannot parse a reply without it.
+    #[serde(default)]
     pub(super) has_lookups: bool,
     /// The effects of its configuration on the usage of [`Offer::limits`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -260,6 +260,11 @@ mod tests {
         let text = r#"{"membership":null,"listeners":[],"has_lookups":true,"revision":3,"state_dir":"/s","missing_certificates":["a"],"gossip_keys":"1"}"#;
         let prepared: Prepared = serde_json::from_str(text).unwrap();
         assert_eq!(serde_json::to_string(&prepared).unwrap(), text);
+    }
+
+    #[test]
+    fn prepared_reply_needs_no_capability_flags() {
+        serde_json::from_str::<Prepared>(r#"{"membership":null,"listeners":[]}"#).unwrap();
     }
 
     #[test]

@@ -105,14 +105,7 @@ impl Takeover {
         if self.offer.limits.label().zip(label).is_some_and(|(old, new)| old != new) {
             return None;
         }
-        Some(match &self.offer.usage_ids {
-            Some(ids) => PreviousUsage::Known(ids.clone()),
-            None => PreviousUsage::Derived {
-                is_clustered: self.offer.node.is_some(),
-                is_plaintext: self.offer.owner.as_ref().is_some_and(|owner| !owner.has_keys()),
-                limits: self.offer.limits.identities(),
-            },
-        })
+        Some(PreviousUsage::Known(self.offer.usage_ids.clone()))
     }
 
     /// A registry with the sockets of the running process.

@@ -170,13 +170,8 @@ impl GossipKeys {
         Err("cannot save the gossip keys, because the disk of `state_dir` does not respond".into())
     }
 
-    /// Rejects a new process that would lose the key, or could fall back to the outdated key file.
+    /// Rejects a new process that could fall back to the outdated key file.
     fn check_successor(&self, next: &LoadedState) -> Result<(), String> {
-        if self.uses_secret() && next.gossip_keys.is_empty() && !next.reads_cluster_secret {
-            let error = "that version ignores the cluster secret; first run `tidegate keys export \
-                         --output FILE`, and set `cluster.keys_file` to that file";
-            return Err(error.to_owned());
-        }
         let (Some(active), Some(file)) = (self.store.current(), self.outdated_file()) else {
             return Ok(());
         };
@@ -237,7 +232,6 @@ impl Service for Arc<GossipKeys> {
     fn report_loaded(&self, state: &mut LoadedState) {
         let summary = self.store.current().map(|active| active.keyring.summary());
         state.gossip_keys = summary.unwrap_or_default();
-        state.remembers_retired_keys = true;
         state.reads_cluster_secret = true;
     }
 

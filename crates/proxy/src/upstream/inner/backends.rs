@@ -179,12 +179,7 @@ impl PoolInner {
     ) {
         // Tasks run on the pool's runtime, whichever thread reports the update.
         let _runtime = self.runtime.enter();
-        self.carryover.lock().lookups.fill(
-            &mut state.sources,
-            &self.plan,
-            &self.deps.resolver,
-            now,
-        );
+        self.carryover.lock().lookups.fill(&mut state.sources, &self.plan, now);
         self.sync_lookup_tasks(state);
         let (merged, aliases) = state.sources.merge(&state.merge_drains, |address| {
             state.owner(address).or_else(|| Some(&inherited.get(address)?.backend.name))

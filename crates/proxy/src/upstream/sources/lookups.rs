@@ -7,7 +7,6 @@ use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
 use tidegate_base::common::{Endpoint, Host, time};
-use tidegate_net::Resolver;
 use tidegate_net::resolver::SrvRecord;
 
 use super::discovery::{Instance, ServiceState};
@@ -25,9 +24,7 @@ struct Lookup {
     srv_targets: Vec<SrvTarget>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     instances: Vec<Instance>,
-    /// Version 0.7.0 does not send this.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    is_container: Option<bool>,
+    is_container: bool,
     /// When a pool of this process last used the addresses.
     #[serde(skip)]
     exported_at: Option<Instant>,
@@ -50,7 +47,7 @@ impl Lookups {
                 addresses: sources.addresses(&name),
                 srv_targets: sources.srv_records(&name).iter().map(Into::into).collect(),
                 instances: sources.instances(&name).to_vec(),
-                is_container: Some(sources.is_container(&name)),
+                is_container: sources.is_container(&name),
                 exported_at: Some(time::now()),
             };
             if !lookup.addresses.is_empty()
@@ -68,13 +65,7 @@ impl Lookups {
     }
 
     /// Gives each name in `sources` that has not been looked up yet its inherited result.
-    pub(in crate::upstream) fn fill(
-        &self,
-        sources: &mut Sources,
-        plan: &PoolPlan,
-        resolver: &Resolver,
-        now: Instant,
-    ) {
+    pub(in crate::upstream) fn fill(&self, sources: &mut Sources, plan: &PoolPlan, now: Instant) {
         if self.0.is_empty() {
             return;
         }
@@ -87,14 +78,12 @@ impl Lookups {
             } else if name.service().is_some() {
                 let instances = Some(lookup.instances.as_slice().into());
                 sources.set_service(&name, ServiceState { instances, ..ServiceState::default() });
-            } else if let Host::Name(host) = &name.host {
-                let is_container =
-                    lookup.is_container.unwrap_or_else(|| resolver.may_be_container(host));
+            } else if matches!(name.host, Host::Name(_)) {
                 // A rollback can restore a name whose container stopped long ago.
-                if is_container && lookup.is_outdated(plan, now) {
+                if lookup.is_container && lookup.is_outdated(plan, now) {
                     continue;
                 }
-                sources.set_addresses(&name, &lookup.addresses, is_container);
+                sources.set_addresses(&name, &lookup.addresses, lookup.is_container);
             }
         }
     }

@@ -304,17 +304,16 @@ async fn address_from_another_process_expires_only_if_it_is_a_container() {
     let node = Node::new(&[]);
     let saved = r#"{
         "shop:80": { "addresses": ["127.0.4.1:80"], "is_container": true },
-        "from-0-7-0:80": { "addresses": ["127.0.4.2:80"] },
         "service:80": { "addresses": ["127.0.4.3:80"], "is_container": false }
     }"#;
     node.carryover.lock().lookups = serde_json::from_str(saved).unwrap();
-    let pools = [("service", 1), ("shop", 200), ("from-0-7-0", 200)].map(|(name, millis)| {
+    let pools = [("service", 1), ("shop", 200)].map(|(name, millis)| {
         node.set(name, SERVFAIL);
         node.start(expiring_plan(&format!("{name}:80"), millis), None)
     });
     let counts = || pools.each_ref().map(|pool| octets(pool).len());
-    assert_eq!(counts(), [1, 1, 1]);
-    wait_until("the containers expire", || counts() == [1, 0, 0]).await;
+    assert_eq!(counts(), [1, 1]);
+    wait_until("the container expires", || counts() == [1, 0]).await;
 }
 
 #[tokio::test]
