@@ -6,18 +6,15 @@ use super::{Problem, ProblemCode, Severity};
 
 #[derive(Serialize, Deserialize)]
 struct PeerProblem {
-    #[serde(default)]
     code: ProblemCode,
-    #[serde(default)]
     subject: String,
-    /// `None` from 0.7.0, which also sends no code.
-    key: Option<String>,
-    /// `None` from 0.7.0.
-    level: Option<Severity>,
+    key: String,
+    level: Severity,
     text: String,
     help: String,
     since: Option<f64>,
-    /// Repeats a code for 0.7.0, which requires the field.
+    /// Repeats a code, and is never read. Version 0.8.0 cannot parse a problem without it.
+    #[serde(default)]
     is_delivery: bool,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     backends: Vec<String>,
@@ -27,8 +24,8 @@ pub(crate) fn serialize<S: Serializer>(problems: &[Problem], out: S) -> Result<S
     out.collect_seq(problems.iter().map(|problem| PeerProblem {
         code: problem.code,
         subject: problem.subject.clone(),
-        key: Some(problem.key.clone()),
-        level: Some(problem.level),
+        key: problem.key.clone(),
+        level: problem.level,
         text: problem.text.clone(),
         help: problem.help.clone(),
         since: problem.since,
@@ -41,23 +38,17 @@ pub(crate) fn deserialize<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<Pro
     Ok(Vec::<PeerProblem>::deserialize(input)?.into_iter().map(decode).collect())
 }
 
-fn decode(mut entry: PeerProblem) -> Problem {
-    let key = entry.key.unwrap_or_else(|| {
-        // The format of 0.7.0 is `KEY: ERROR`, and its key is the description of a code.
-        let key = entry.text.split(": ").next().unwrap_or_default();
-        let code = ProblemCode::ALL.iter().find(|code| code.description() == key);
-        entry.code = code.copied().unwrap_or_default();
-        key.to_owned()
-    });
+fn decode(entry: PeerProblem) -> Problem {
     // Problems with different unknown codes must stay apart.
-    let subject = if entry.code == ProblemCode::Unknown { key.clone() } else { entry.subject };
+    let subject =
+        if entry.code == ProblemCode::Unknown { entry.key.clone() } else { entry.subject };
     Problem {
         subject,
-        key,
+        key: entry.key,
         help: entry.help,
         since: entry.since,
         backends: entry.backends,
-        ..Problem::new(entry.code, entry.level.unwrap_or(Severity::Bad), entry.text)
+        ..Problem::new(entry.code, entry.level, entry.text)
     }
 }
 
@@ -71,6 +62,10 @@ mod tests {
     fn released_format_is_read_and_written() {
         let problem = Problem::reported(ProblemCode::WebhookFailed, "status 500");
         let released = json!({
+            "code": problem.code,
+            "subject": problem.subject,
+            "key": problem.key,
+            "level": "bad",
             "text": "cannot deliver a webhook message: status 500",
             "help": "webhook-delivery",
             "since": null,
@@ -86,14 +81,20 @@ mod tests {
     }
 
     #[test]
+    fn problem_parses_without_is_delivery() {
+        let problems = [Problem::reported(ProblemCode::WebhookFailed, "status 500")];
+        let mut written = serialize(&problems, value::Serializer).unwrap();
+        written[0].as_object_mut().unwrap().remove("is_delivery").unwrap();
+        assert_eq!(deserialize(written).unwrap(), problems);
+    }
+
+    #[test]
     fn problems_with_unknown_codes_stay_apart() {
-        let entries = json!([
-            { "text": "cannot save the purge log: disk full", "help": "a", "is_delivery": false },
-            { "code": "newer", "key": "k", "text": "new", "help": "b", "is_delivery": false },
-        ]);
-        let problems = deserialize(entries).unwrap();
-        let expected =
-            [(ProblemCode::Unknown, "cannot save the purge log"), (ProblemCode::Unknown, "k")];
+        let entries = ["a", "b"].map(|key| {
+            json!({ "code": "newer", "subject": "", "key": key, "level": "warn", "text": "", "help": "" })
+        });
+        let problems = deserialize(json!(entries)).unwrap();
+        let expected = [(ProblemCode::Unknown, "a"), (ProblemCode::Unknown, "b")];
         assert_eq!(Vec::from_iter(problems.iter().map(Problem::identity)), expected);
     }
 }

@@ -119,7 +119,6 @@ impl QueryServer {
                 to_json(&self.connectivity.probe_caller(&id, &name).await)
             }
             PeerQuery::SharedConfig => to_json(&self.shared_config.is_some()),
-            PeerQuery::CredentialStore => to_json(&true),
             PeerQuery::SetMaintenance { enabled, force } => {
                 to_json(&self.maintenance_control.switch_maintenance(enabled, force).await?)
             }

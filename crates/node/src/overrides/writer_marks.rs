@@ -1,7 +1,7 @@
 //! Stores the marks of MySQL servers that were writable beside an active one.
 //!
 //! A mark is stored as the choice of a pool that cannot exist, so it is replicated, saved and ended
-//! like any choice. Version 0.7.0 ignores such a choice, and ends it once no node uses it.
+//! like any choice.
 
 use std::collections::HashMap;
 use std::time::Instant;

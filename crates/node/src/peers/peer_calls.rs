@@ -48,8 +48,7 @@ pub(crate) enum PeerQuery {
         /// Whether to include per-backend traffic.
         backends: bool,
         /// Multiplies the size limits of the time series and the per-backend traffic.
-        #[serde(default)]
-        scale: Option<usize>,
+        scale: usize,
     },
     /// The node's events after this cursor.
     Events {
@@ -107,8 +106,6 @@ pub(crate) enum PeerQuery {
     MoveFloatingIp { address: IpAddr, node: String },
     /// Whether the node uses shared configuration.
     SharedConfig,
-    /// Always true. A new node of 0.7.0 would take any other response for an empty credential store.
-    CredentialStore,
     /// A request that the node start or end its maintenance.
     SetMaintenance { enabled: bool, force: bool },
     /// The maintenance states that the sender knows.

@@ -523,7 +523,14 @@ fn backend_that_is_down_only_on_a_peer_is_a_problem() {
         ((ProblemCode::BackendDown, "a:1"), Severity::Warn)
     );
 
-    let problems = backend_problems(&views, reports_down(&["a:1", "b:1"]), Listing::Itemized);
+    let outages = ["a:1", "b:1"].map(|address| UnusableBackend {
+        rule: "web".into(),
+        address: address.into(),
+        state: "down".into(),
+        why: "refused".into(),
+    });
+    let report = NodeReport { outages: outages.into(), ..reports_down(&["a:1", "b:1"]) };
+    let problems = backend_problems(&views, report, Listing::Itemized);
     assert_eq!(keys(&problems), ["outage/web", "backend/a:1", "backend/b:1"]);
 }
 

@@ -62,11 +62,9 @@ fn peer_view(local: &Pools<'_>, report: &NodeReport) -> Vec<BackendRow> {
         let row = row(&ejected.rule, &ejected.address, "ejected", &ejected.reason);
         pools.entry(&ejected.rule).or_default().push(row);
     }
+    // A pool has a usable backend unless the peer lists it among its outages.
     for (pool, rows) in &mut pools {
-        // 0.7.0 does not list its outages, so they follow from the backends that it finds down.
-        if !local.get(pool).is_some_and(|members| are_all_down(members, rows)) {
-            rows.push(usable_row(pool));
-        }
+        rows.push(usable_row(pool));
     }
     for outage in report.outages.chunk_by(|left, right| left.rule == right.rule) {
         let rows = outage.iter().map(|one| row(&one.rule, &one.address, &one.state, &one.why));
@@ -82,12 +80,6 @@ fn peer_view(local: &Pools<'_>, report: &NodeReport) -> Vec<BackendRow> {
         }
     }
     pools.into_values().flatten().collect()
-}
-
-fn are_all_down(members: &[&BackendRow], peer_rows: &[BackendRow]) -> bool {
-    let down = peer_rows.iter().filter(|row| row.state == "down");
-    let down: HashSet<&String> = down.map(|row| &row.address).collect();
-    members.iter().all(|member| down.contains(&member.address))
 }
 
 /// Whether the peer has an outage of the pool, or a failed backend in it, that the queried node lacks.

@@ -73,8 +73,7 @@ fn error_rate_problem(row: &RuleRow) -> Option<Problem> {
 /// because the error rate shows how many clients are affected.
 fn overload_problems(reports: &[(String, &NodeReport)]) -> Vec<Problem> {
     let mut overloads = Vec::from_iter(reports.iter().flat_map(|(_, report)| &report.overloads));
-    // The node that noticed the overload first supplies the text and the start time. Unlike the
-    // subject, the key is also in the reports of 0.7.0.
+    // The node that noticed the overload first supplies the text and the start time.
     overloads.sort_by_key(|&overload| (&overload.key, overload.since.map(|since| since as u64)));
     overloads.dedup_by(|left, right| left.key == right.key);
     let problems = overloads.into_iter().map(|overload| {

@@ -114,9 +114,6 @@ pub struct PeerRequest {
     /// The headers for the backend.
     #[serde(with = "header_list")]
     pub fields: HeaderList,
-    /// Always true. Without it, an owner that runs 0.7.0 sends no [`Message::Lease`].
-    #[serde(default)]
-    pub accepts_lease: bool,
     /// The uses of the node's own stale response.
     #[serde(default)]
     pub stale_uses: StaleUses,

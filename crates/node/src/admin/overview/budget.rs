@@ -15,14 +15,14 @@ pub(crate) struct ReportBudget {
 }
 
 impl ReportBudget {
-    /// The budget that a peer has requested. 0.7.0 requests none, and cannot fetch a response in parts.
-    pub(crate) fn requested(scale: Option<usize>) -> Self {
-        ReportBudget { scale: scale.unwrap_or(1).clamp(1, MAX_SCALE) }
+    /// The budget that a peer has requested.
+    pub(crate) fn requested(scale: usize) -> Self {
+        ReportBudget { scale: scale.clamp(1, MAX_SCALE) }
     }
 
     /// The budget of each node in a cluster of `node_count` nodes.
     pub(super) fn for_cluster(node_count: usize) -> Self {
-        ReportBudget::requested(Some(TOTAL_SCALE / node_count.max(1)))
+        ReportBudget::requested(TOTAL_SCALE / node_count.max(1))
     }
 
     /// Size limit of the time series, which leaves room for the rest of a response.
@@ -39,7 +39,6 @@ impl ReportBudget {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::peers::peer_calls::PeerQuery;
 
     #[test]
     fn small_clusters_get_reports_larger_than_one_call() {
@@ -50,10 +49,7 @@ mod tests {
     }
 
     #[test]
-    fn report_for_a_released_version_fits_into_one_call() {
-        let query = r#"{"overview":{"points":true,"backends":false}}"#;
-        let query: PeerQuery = serde_json::from_str(query).unwrap();
-        let PeerQuery::Overview { scale, .. } = query else { panic!("not an overview query") };
-        assert!(ReportBudget::requested(scale).series_bytes() < MAX_RESPONSE_SIZE);
+    fn smallest_report_fits_into_one_call() {
+        assert!(ReportBudget::requested(0).series_bytes() < MAX_RESPONSE_SIZE);
     }
 }

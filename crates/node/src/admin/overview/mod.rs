@@ -187,8 +187,7 @@ impl OverviewService {
     /// The recent time series, summed across all nodes.
     pub(super) async fn overview_series(&self) -> SeriesByName {
         let budget = self.report_budget();
-        let query =
-            PeerQuery::Overview { points: true, backends: false, scale: Some(budget.scale) };
+        let query = PeerQuery::Overview { points: true, backends: false, scale: budget.scale };
         let responses = self
             .node
             .peers
@@ -276,8 +275,7 @@ async fn query_nodes(
     sleep(delay).await;
     let Some(service) = service.upgrade() else { return Vec::new() };
     let budget = service.report_budget();
-    let query =
-        PeerQuery::Overview { points: false, backends: with_backends, scale: Some(budget.scale) };
+    let query = PeerQuery::Overview { points: false, backends: with_backends, scale: budget.scale };
     let NodeResponses { nodes, missing } = service
         .node
         .peers

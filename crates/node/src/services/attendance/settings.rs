@@ -81,7 +81,7 @@ mod tests {
         let settings = |value: &str| Settings::from([("state_dir".to_owned(), value.to_owned())]);
         let mut members = [1, 2, 3].map(member);
         members[0].is_local = true;
-        members[2].version = "0.7.0".to_owned();
+        members[2].version = "other".to_owned();
         let peers = members[1..].iter().map(|peer| (peer.name.clone(), settings(NOT_SET)));
         let found = differences(&settings("set"), &peers.collect(), &members);
         assert_eq!(found, ["`state_dir` is set on this node, but not set on n2"]);

@@ -143,8 +143,8 @@ impl Ledger {
         self.prune();
     }
 
-    /// The checksum omits the origins of alerts. A node with 0.7.0 drops them, so its ledger would
-    /// never be equal.
+    /// The checksum omits the origins of alerts, because it must equal the checksum that 0.8.0
+    /// computes for the same ledger.
     pub(super) fn checksum(&self) -> String {
         let mut ledger = self.clone();
         for alert in ledger.records.values_mut().filter_map(|record| record.alert.as_mut()) {

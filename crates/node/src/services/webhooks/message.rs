@@ -37,7 +37,7 @@ pub(super) struct Alert {
     /// Why the problem has ended, if its node or backend has not recovered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) closed: Option<String>,
-    /// `None` if a node with 0.7.0 has recorded or relayed the alert.
+    /// `None` in an alert that 0.7.0 or earlier has stored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) origin: Option<AlertOrigin>,
 }

@@ -114,7 +114,6 @@ fn peer_request(sink: &FillSink, route_digest: u64, trace: Option<&Trace>) -> Pe
         query: request.head.query.clone(),
         is_traced: traced_fields.is_some(),
         fields: traced_fields.unwrap_or_else(|| request.head.fields.clone()),
-        accepts_lease: true,
         stale_uses: lease::stale_uses(&sink.plan),
     }
 }
