@@ -109,8 +109,7 @@ fn rollback_keeps_the_keys_on_nodes_of_the_previous_release() {
         write_keys(&site, &[user]);
         site.nodes[0].run("apply api.yaml").expect(true, &[]);
     }
-    site.nodes[1].run("config rollback").expect(false, &["run the command on an upgraded node"]);
-    site.nodes[0].run("config rollback").expect(true, &["keeps the current keys.csv", "2 of 2"]);
+    site.nodes[1].run("config rollback").expect(true, &["keeps the current keys.csv", "2 of 2"]);
     assert_statuses(&site, [401, 200]);
     site.nodes[1].run("config rollback 1 --restore-files").expect(true, &[]);
     assert_statuses(&site, [200, 401]);

@@ -87,26 +87,12 @@ pub(crate) fn apply(args: &ApplyArgs) -> Result<(), CliError> {
 /// Runs `tidegate config rollback`.
 pub(crate) fn rollback(args: &RollbackArgs) -> Result<(), CliError> {
     let revision = args.revision.map(|number| number.to_string());
-    let send = |files: (&str, Option<&str>)| {
-        let query = [("revision", revision.as_deref()), files];
-        change(RollBackConfig::PATH, &query, None, &args.options)
-    };
-    if args.keep_files {
-        return send(("keep_files", Some("true")));
-    }
-    // The default is sent too. A 0.7.0 node then rejects the request instead of restoring credentials.
-    match send(("restore_files", Some(if args.restore_files { "true" } else { "false" }))) {
-        Err(CliError::Failed(error)) if error.contains("unknown parameter `restore_files`") => {
-            if args.restore_files {
-                return send(("keep_files", Some("false")));
-            }
-            Err(failed(
-                "this node runs an earlier release, whose rollback restores revoked credentials; \
-                 run the command on an upgraded node, or add `--keep-files` or `--restore-files`",
-            ))
-        }
-        result => result,
-    }
+    let query = [
+        ("revision", revision.as_deref()),
+        ("keep_files", args.keep_files.then_some("true")),
+        ("restore_files", args.restore_files.then_some("true")),
+    ];
+    change(RollBackConfig::PATH, &query, None, &args.options)
 }
 
 /// Runs `tidegate config history`.

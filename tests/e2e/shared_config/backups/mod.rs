@@ -173,7 +173,7 @@ fn standalone_node_gets_its_own_files_back_and_external_files_are_listed() {
     let key = sign_up(old, "acme");
     assert_eq!(request(old, &key), 200);
     old.run("backup backup.tar.gz").expect(true, &["not included", "external.html"]);
-    restore(old, "--force").expect(false, &["a node is running"]);
+    restore(old, "--force").expect(false, &["a running node uses"]);
     old.kill();
     for file in [&own, &external] {
         fs::remove_file(file).unwrap();

@@ -49,7 +49,7 @@ impl<'a> Destination<'a> {
         Ok(destination)
     }
 
-    pub(super) fn has_state(&self) -> bool {
+    fn has_state(&self) -> bool {
         let dir = &self.state_dir;
         let mut items = ITEMS.iter().filter(|item| item.scope != Scope::Host);
         // Every standalone node writes these two files, even if it has nothing to save.

@@ -77,9 +77,6 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<(), CliError> {
     let destination = Destination::check(&args.config, args.force)?;
     backup.manifest.members.retain(|member| !args.ignore_member.contains(member));
     running_nodes::check_former_members(&backup.manifest)?;
-    if destination.has_state() {
-        running_nodes::check_local_node(&args.config)?;
-    }
     if service::is_default_file(&args.config) {
         backup.use_original_paths();
     }

@@ -4,15 +4,13 @@
 //! frozen node, and a cluster that has replaced its keys since the backup.
 
 use std::net::SocketAddr;
-use std::path::Path;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt as _};
 use tidegate_base::common::Endpoint;
 use tidegate_cluster::resolve_seeds;
-use tidegate_config::OfflinePlan;
-use tidegate_net::{Resolver, has_address};
+use tidegate_net::Resolver;
 use tidegate_node::backup::Manifest;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -38,20 +36,6 @@ pub(super) fn check_former_members(manifest: &Manifest) -> Result<(), CliError> 
          `--ignore-member HOST:PORT`.",
         running.join(", ")
     )))
-}
-
-/// Fails if a standalone node runs the configuration in `file`. In version 0.7.0, such a node does
-/// not lock its `state_dir`.
-pub(super) fn check_local_node(file: &Path) -> Result<(), CliError> {
-    let Ok(OfflinePlan { plan, .. }) = OfflinePlan::load(file) else { return Ok(()) };
-    let admin = plan.admin.listen;
-    let uses_state = plan.cluster.is_none() && plan.acme.state_dir.is_some();
-    if uses_state && has_address(admin) && block_on(accepts(admin))? {
-        return Err(failed(format!(
-            "a node is running with its admin API at {admin}; stop it first"
-        )));
-    }
-    Ok(())
 }
 
 async fn find_running(members: Vec<&str>) -> Result<Vec<&str>, CliError> {
