@@ -221,10 +221,9 @@ fn assert_declared_and_private(node: &Member) {
 }
 
 /// The items that a running member of a cluster keeps on its disk. Only a standalone node has
-/// `ACTIVE_BACKENDS` and `SESSION_SECRET`, which the tests of `active_standby` and `sessions` cover.
+/// `SESSION_SECRET`, which the tests of `sessions` cover.
 fn lasting_items() -> impl Iterator<Item = &'static Item> {
-    const STANDALONE: [Item; 2] = [registry::ACTIVE_BACKENDS, registry::SESSION_SECRET];
-    ITEMS.iter().filter(|item| item.repair != Repair::Never && !STANDALONE.contains(item))
+    ITEMS.iter().filter(|item| item.repair != Repair::Never && **item != registry::SESSION_SECRET)
 }
 
 #[track_caller]

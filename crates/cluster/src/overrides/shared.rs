@@ -136,6 +136,25 @@ impl Overrides {
         Ok(())
     }
 
+    /// Like [`Overrides::issue_choice`], for a saved choice. A choice that has ended since it was
+    /// saved stays ended.
+    ///
+    /// # Errors
+    /// The store has no room for the choice.
+    pub fn import_choice(
+        &self,
+        now: Instant,
+        pool: &RuleName,
+        choice: Choice,
+    ) -> Result<(), StoreFull> {
+        let key = self.store.lock().import_choice(now, pool, choice)?;
+        if let Some(key) = key {
+            self.queue_unsent(key, MAX_UNSENT);
+            self.notify_changed();
+        }
+        Ok(())
+    }
+
     /// Ends the choice of `pool` for the whole cluster. Returns `false` if it is no longer `choice`.
     pub fn end_choice(&self, now: Instant, pool: &RuleName, choice: Choice) -> bool {
         let Some(key) = self.store.lock().end_choice(now, pool, choice) else { return false };

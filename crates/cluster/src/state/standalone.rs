@@ -84,6 +84,13 @@ impl StandaloneStore {
         saver.ok_or("the node is shutting down")?.save(keys).await
     }
 
+    /// Like [`StandaloneStore::save_overrides`], but does not wait for the write.
+    pub fn start_saving_overrides(&self, keys: Vec<OverrideKey>) {
+        if let Some(writer) = self.writer() {
+            writer.override_saver().request(keys);
+        }
+    }
+
     /// Counts of writes, and the last error.
     pub fn status(&self) -> &WriterStatus {
         &self.status
@@ -132,6 +139,9 @@ impl StandaloneStore {
 #[cfg(test)]
 mod tests {
     use std::net::IpAddr;
+    use std::time::Duration;
+
+    use tidegate_test_support::wait::block_until;
 
     use super::*;
     use crate::overrides::OverrideValue;
@@ -152,6 +162,21 @@ mod tests {
         let loaded = Overrides::empty();
         let _store = StandaloneStore::open(dir.path(), &loaded, None).unwrap();
         assert_eq!(loaded.digest(), overrides.digest());
+    }
+
+    /// The regular writes are a second apart, so they would take twice the allowed time.
+    #[test]
+    fn requested_save_does_not_wait_for_the_next_regular_write() {
+        let (dir, overrides) = (tempfile::tempdir().unwrap(), Overrides::empty());
+        let store = StandaloneStore::open(dir.path(), &overrides, None).unwrap();
+        let saved_count = || StateDir::peek(dir.path()).map_or(0, |saved| saved.overrides.len());
+        let start = time::now();
+        for host in 1..=20 {
+            ban(&overrides, host);
+            store.start_saving_overrides(Vec::new());
+            block_until("the ban is saved", || saved_count() == usize::from(host));
+        }
+        assert!(time::now() < start + Duration::from_secs(10));
     }
 
     #[test]

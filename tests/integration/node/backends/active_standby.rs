@@ -1,13 +1,13 @@
 //! `balance: active_standby`: all nodes use one backend, and never fail back.
 
 use std::net::Ipv4Addr;
-use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 use std::slice;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
-use serde_json::json;
+use serde_json::{Value, json};
 use tidegate_admin::api::commands::CommandKind;
 use tidegate_admin::api_types::{Backends, Status};
 use tidegate_admin::tables::render_status;
@@ -64,7 +64,7 @@ pub(super) fn rule(name: &str, host: Ipv4Addr, servers: &[&Server]) -> String {
     )
 }
 
-async fn status(node: &TestNode) -> Status {
+pub(super) async fn status(node: &TestNode) -> Status {
     node.get_json("/api/v1/status").await
 }
 
@@ -209,11 +209,7 @@ async fn standalone_node_keeps_its_choice_until_the_backend_is_removed() {
     };
     let node = TestNode::start(host, &config("db", host, &[&first, &second])).await;
     fail_over(slice::from_ref(&node), &first, &second).await;
-    wait_until("the second choice is saved", || async {
-        let saved = std::fs::read_to_string(dir.path().join("active-backends.json"));
-        saved.is_ok_and(|text| text.contains("\"version\":2"))
-    })
-    .await;
+    wait_for_saved_failover(dir.path()).await;
     drop(node);
 
     let host = unique_host();
@@ -243,11 +239,8 @@ async fn reverted_rename_and_added_rule_keep_the_active_backend() {
     assert_eq!(nodes[0].reload(&both).await, ReloadOutcome::Applied);
     let active: Vec<_> = status(&nodes[0]).await.active_backends.into_values().collect();
     assert_eq!(active, [second.address(), second.address()]);
-    wait_until("the inherited choice is saved", || async {
-        let saved = std::fs::read_to_string(dir.path().join("active-backends.json"));
-        saved.is_ok_and(|text| text.contains("added"))
-    })
-    .await;
+    let is_saved = || saved_choice(dir.path(), "added").is_some();
+    wait_until("the inherited choice is saved", || async { is_saved() }).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -271,8 +264,7 @@ async fn rule_added_by_a_restart_uses_the_active_backend() {
     let (host, dir) = (unique_host(), tempfile::tempdir().unwrap());
     let config = |rules: String| format!("state_dir: {:?}\n{rules}", dir.path());
     let node = TestNode::start(host, &config(rule("db", host, &[&second]))).await;
-    let file = dir.path().join("active-backends.json");
-    wait_until("the choice is saved", || async { file.exists() }).await;
+    wait_until("the choice is saved", || async { saved_choice(dir.path(), "db").is_some() }).await;
     drop(node);
 
     let host = unique_host();
@@ -283,20 +275,18 @@ async fn rule_added_by_a_restart_uses_the_active_backend() {
     assert_eq!(active, [second.address(), second.address()]);
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn saved_choices_are_set_aside_repaired_and_private() {
-    let server = Server::start().await;
-    let (host, dir) = (unique_host(), tempfile::tempdir().unwrap());
-    let file = dir.path().join("active-backends.json");
-    std::fs::write(&file, "garbage").unwrap();
-    let config = format!("state_dir: {:?}\n{}", dir.path(), rule("db", host, &[&server]));
-    let node = TestNode::start(host, &config).await;
-    let problems = status(&node).await.problems;
-    assert!(problems.iter().any(|problem| problem.text.contains("active-backends.json.damaged-")));
+/// The row in `state.json` that has the choice of `pool`, which may have ended.
+pub(super) fn saved_choice(state_dir: &Path, pool: &str) -> Option<Value> {
+    let text = std::fs::read(state_dir.join("state.json")).ok()?;
+    let state: Value = serde_json::from_slice(&text).ok()?;
+    let lists = state["acts"].as_object()?.values().filter_map(Value::as_array);
+    lists.flatten().find(|row| row["rule"] == pool).cloned()
+}
 
-    let is_saved = || std::fs::read_to_string(&file).is_ok_and(|text| text.contains("\"db\""));
-    wait_until("the file is created", || async { is_saved() }).await;
-    std::fs::remove_file(&file).unwrap();
-    wait_until("the file returns", || async { is_saved() }).await;
-    assert_eq!(file.metadata().unwrap().mode() & 0o077, 0);
+/// Waits until a standalone node has saved the second choice of the pool `db`.
+pub(super) async fn wait_for_saved_failover(state_dir: &Path) {
+    wait_until("the second choice is saved", || async {
+        saved_choice(state_dir, "db").is_some_and(|row| row["stamp"]["version"] == 2)
+    })
+    .await;
 }

@@ -3,10 +3,11 @@
 use std::net::Ipv4Addr;
 use std::path::Path;
 
-use serde_json::Value;
 use tidegate_node::ReloadOutcome;
 
-use super::active_standby::{Server, connect_all, fail_over, rule};
+use super::active_standby::{
+    Server, connect_all, fail_over, rule, saved_choice, wait_for_saved_failover,
+};
 use crate::node::world::{TestNode, unique_host, wait_until};
 
 /// A rule that keeps a configuration from being empty.
@@ -33,28 +34,17 @@ async fn start(size: usize, dir: &Path, rules: impl Fn(Ipv4Addr) -> String) -> V
     .await
 }
 
-/// Whether the saved state of a cluster node shows that the choice of `pool` has ended. Returns `None`
+/// Whether the saved state of a node shows that the choice of `pool` has ended. Returns `None`
 /// if the state has no such choice.
 fn has_ended(node: &TestNode, dir: &Path, pool: &str) -> Option<bool> {
-    Some(saved_choice(node, dir, pool)?["stamp"]["keep_ms"].is_u64())
-}
-
-fn saved_choice(node: &TestNode, dir: &Path, pool: &str) -> Option<Value> {
-    let text = std::fs::read(dir.join(node.host.to_string()).join("state.json")).ok()?;
-    let state: Value = serde_json::from_slice(&text).ok()?;
-    let lists = state["acts"].as_object()?.values().filter_map(Value::as_array);
-    lists.flatten().find(|row| row["rule"] == pool).cloned()
+    Some(saved_choice(&dir.join(node.host.to_string()), pool)?["stamp"]["keep_ms"].is_u64())
 }
 
 /// Waits until the saved state of each node shows that the choice of `pool` has ended.
 async fn wait_until_ended(nodes: &[TestNode], dir: &Path, pool: &str) {
     for node in nodes {
-        let standalone = dir.join(node.host.to_string()).join("active-backends.json");
-        wait_until("the choice has ended", || async {
-            std::fs::read(&standalone).is_ok_and(|text| text == b"[]")
-                || has_ended(node, dir, pool) == Some(true)
-        })
-        .await;
+        wait_until("the choice has ended", || async { has_ended(node, dir, pool) == Some(true) })
+            .await;
     }
 }
 
@@ -178,11 +168,7 @@ async fn rule_that_is_renamed_by_a_restart_keeps_its_choice() {
     };
     let nodes = start("db").await;
     fail_over(&nodes, &first, &second).await;
-    wait_until("the second choice is saved", || async {
-        let saved = std::fs::read_to_string(dir.path().join("active-backends.json"));
-        saved.is_ok_and(|text| text.contains("\"version\":2"))
-    })
-    .await;
+    wait_for_saved_failover(dir.path()).await;
     drop(nodes);
     connect_all(&start("renamed").await, &second).await;
 }
@@ -196,7 +182,7 @@ async fn restart_of_a_cluster_node_keeps_the_choice_despite_a_new_name_and_backe
     let cluster = format!("cluster: {{ bind_addr: '{host}:9090', state_dir: {state:?} }}\n");
     let nodes =
         [TestNode::start(host, &(cluster.clone() + &rule("db", host, &[first, second]))).await];
-    let saved = || saved_choice(&nodes[0], dir.path(), "db");
+    let saved = || saved_choice(&state, "db");
     wait_until("the layout and the choice are saved", async || {
         state.join("pools.json").exists() && saved().is_some()
     })
@@ -210,26 +196,18 @@ async fn restart_of_a_cluster_node_keeps_the_choice_despite_a_new_name_and_backe
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn adding_cluster_keeps_the_choice_from_either_file() {
-    // Version 0.7.0 writes no `state.json` on a standalone node.
-    for missing in ["active-backends.json", "state.json"] {
-        let (first, second) = (Server::start().await, Server::start().await);
-        let dir = tempfile::tempdir().unwrap();
-        let config =
-            |host| format!("state_dir: {:?}\n{}", dir.path(), rule("db", host, &[&first, &second]));
-        let host = unique_host();
-        let nodes = [TestNode::start(host, &config(host)).await];
-        fail_over(&nodes, &first, &second).await;
-        wait_until("the second choice is saved", || async {
-            let saved = std::fs::read_to_string(dir.path().join("active-backends.json"));
-            saved.is_ok_and(|text| text.contains("\"version\":2"))
-        })
-        .await;
-        drop(nodes);
-        std::fs::remove_file(dir.path().join(missing)).unwrap();
+async fn adding_cluster_keeps_the_choice() {
+    let (first, second) = (Server::start().await, Server::start().await);
+    let dir = tempfile::tempdir().unwrap();
+    let config =
+        |host| format!("state_dir: {:?}\n{}", dir.path(), rule("db", host, &[&first, &second]));
+    let host = unique_host();
+    let nodes = [TestNode::start(host, &config(host)).await];
+    fail_over(&nodes, &first, &second).await;
+    wait_for_saved_failover(dir.path()).await;
+    drop(nodes);
 
-        let host = unique_host();
-        let cluster = format!("cluster: {{ bind_addr: '{host}:9090' }}\n");
-        connect_all(&[TestNode::start(host, &(cluster + &config(host))).await], &second).await;
-    }
+    let host = unique_host();
+    let cluster = format!("cluster: {{ bind_addr: '{host}:9090' }}\n");
+    connect_all(&[TestNode::start(host, &(cluster + &config(host))).await], &second).await;
 }

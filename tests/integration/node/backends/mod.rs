@@ -1,5 +1,6 @@
 //! Pools, their sources and their failures.
 
+mod active_backends_file;
 mod active_standby;
 mod active_standby_edits;
 pub(super) mod backend_down;

@@ -1,7 +1,7 @@
 //! Stores the active backend of each `active_standby` pool.
 //!
 //! Like a split, a choice is the removal of a backend that cannot exist, which is the form that
-//! 0.7.0 reads. The row's writer consists of the hashes of the backend's address
+//! 0.8.0 reads. The row's writer consists of the hashes of the backend's address
 //! and name. Nodes that reach the same decision thus write the same row, and rows have the same order
 //! as choices.
 //!
@@ -41,6 +41,12 @@ impl OverrideStore {
         choices
     }
 
+    /// The keys of all choices, including the ended ones.
+    pub fn choice_keys(&self) -> Vec<OverrideKey> {
+        let keys = self.backends.iter().map(|(key, _, _)| key);
+        keys.filter(|key| key.pool_of_choice().is_some()).cloned().collect()
+    }
+
     /// Writes `choice` and returns its key, if it supersedes the stored choice. Any choice supersedes
     /// an ended one.
     pub(in crate::overrides) fn issue_choice(
@@ -54,6 +60,16 @@ impl OverrideStore {
         {
             choice.version = choice.version.max(stored.version + 1);
         }
+        self.import_choice(now, pool, choice)
+    }
+
+    /// Writes `choice` and returns its key, unless a later choice or a later end is stored.
+    pub(in crate::overrides) fn import_choice(
+        &mut self,
+        now: Instant,
+        pool: &RuleName,
+        choice: Choice,
+    ) -> Result<Option<OverrideKey>, StoreFull> {
         self.write_choice(now, pool, choice, OverrideValue::Remove { fingerprint: 0 })
     }
 
@@ -131,6 +147,21 @@ mod tests {
         assert_eq!(peer.with_store(OverrideStore::choices)[&pool], named);
         let rows = peer.rows(now);
         assert_eq!((rows[0].version(), rows[0].stamp().writer.node), (1, NodeId(7)));
+    }
+
+    #[test]
+    fn import_does_not_revive_an_ended_choice() {
+        let (now, pool, overrides) = (time::now(), RuleName::from("db"), Overrides::empty());
+        let old = Choice::first(7);
+        overrides.import_choice(now, &pool, old).unwrap();
+        assert!(overrides.end_choice(now, &pool, old));
+        overrides.import_choice(now, &pool, old).unwrap();
+        assert!(overrides.with_store(OverrideStore::choices).is_empty());
+        assert_eq!(overrides.with_store(OverrideStore::choice_keys), [choice_key(&pool)]);
+
+        let later = Choice { version: old.ended().version + 1, ..old };
+        overrides.import_choice(now, &pool, later).unwrap();
+        assert_eq!(overrides.with_store(OverrideStore::choices)[&pool], later);
     }
 
     #[test]

@@ -29,21 +29,31 @@ impl OverrideSaver {
     /// Waits until the current overrides of `keys` are on disk.
     pub(crate) async fn save(&self, keys: Vec<OverrideKey>) -> Result<(), String> {
         let timed_out = || format!("the disk did not respond within {} s", SAVE_TIMEOUT.as_secs());
-        let (result, receiver) = oneshot::channel();
-        {
-            let mut pending = self.0.pending.lock();
-            // A hanging disk delays only the first commands, and the queue stays bounded.
-            if pending.writing_since.is_some_and(|since| time::now() >= since + SAVE_TIMEOUT) {
-                return Err(timed_out());
-            }
-            pending.requests.push(SaveRequest { keys, result });
-        }
-        self.0.changed.notify_all();
+        let receiver = self.request(keys).ok_or_else(timed_out)?;
         match timeout(SAVE_TIMEOUT, receiver).await {
             Ok(Ok(result)) => result,
             Ok(Err(_)) => Err("the node is starting or being upgraded".to_owned()),
             Err(_) => Err(timed_out()),
         }
+    }
+
+    /// Requests an immediate write of the overrides of `keys`, and returns the receiver of its
+    /// result. Returns `None` if the disk hangs.
+    pub(crate) fn request(
+        &self,
+        keys: Vec<OverrideKey>,
+    ) -> Option<oneshot::Receiver<Result<(), String>>> {
+        let (result, receiver) = oneshot::channel();
+        {
+            let mut pending = self.0.pending.lock();
+            // A hanging disk delays only the first commands, and the queue stays bounded.
+            if pending.writing_since.is_some_and(|since| time::now() >= since + SAVE_TIMEOUT) {
+                return None;
+            }
+            pending.requests.push(SaveRequest { keys, result });
+        }
+        self.0.changed.notify_all();
+        Some(receiver)
     }
 }
 

@@ -50,7 +50,7 @@ impl ActiveBackends {
     }
 
     /// Continues the wait of the previous process, if it `was_waiting`. A marker alone must not stop a
-    /// node that is serving, because a version that ignores the marker may have run since.
+    /// node that is serving, because an attempt to delete the marker can fail.
     pub(super) fn inherit_wait(&self, was_waiting: bool) {
         self.awaits_confirmation.store(was_waiting, Relaxed);
         if !was_waiting {

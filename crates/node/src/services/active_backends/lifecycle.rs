@@ -10,9 +10,8 @@ use tidegate_base::common::time;
 use tokio::time::timeout;
 
 use super::{ActiveBackends, multiple_primaries, store};
-use crate::services::{Drain, Hook, InheritedState, Service, Startup, Upgrade, done};
+use crate::services::{Hook, InheritedState, Service, Startup, Upgrade, done};
 use crate::state::Tasks;
-use crate::storage::state_file::StateFile;
 
 /// How often the results of the health checks are read.
 const ROUND_INTERVAL: Duration = Duration::from_millis(50);
@@ -23,7 +22,10 @@ impl Service for Arc<ActiveBackends> {
     fn start<'a>(&'a self, tasks: &'a Tasks, step: Startup) -> Hook<'a> {
         match step {
             Startup::Created => {
-                store::restore(&self.deps.node.config.boot_plan, &self.deps.overrides);
+                // The new process of an upgrade receives the choices from the running process.
+                if !self.deps.node.phase.is_successor {
+                    store::import_file(&self.deps.node.config.boot_plan, &self.deps.overrides);
+                }
                 self.examine_saved_choices();
             }
             Startup::Joined => return Box::pin(catch_up(self)),
@@ -31,17 +33,14 @@ impl Service for Arc<ActiveBackends> {
             Startup::Opening => self.suspend_unconfirmed_pools(),
             Startup::Complete => {
                 tasks.spawn("active backends", run(Arc::downgrade(self)));
+                if let Some(path) = store::existing_file(&self.deps.node.config.boot_plan) {
+                    let deletion = store::delete_file_when_saved(Arc::downgrade(self), path);
+                    tasks.spawn("active backends file", deletion);
+                }
             }
             _ => {}
         }
         done()
-    }
-
-    fn drain<'a>(&'a self, step: Drain) -> Hook<'a> {
-        match step {
-            Drain::Idle { .. } => Box::pin(self.file.flush()),
-            _ => done(),
-        }
     }
 
     fn upgrade<'a>(&'a self, step: Upgrade<'a>) -> Hook<'a> {
@@ -53,10 +52,6 @@ impl Service for Arc<ActiveBackends> {
 
     fn export(&self, state: &mut InheritedState) {
         state.has_unconfirmed_choices = self.awaits_confirmation.load(Relaxed);
-    }
-
-    fn state_file(&self) -> Option<Arc<StateFile>> {
-        if self.deps.node.cluster.is_none() { Some(self.file.clone()) } else { None }
     }
 
     fn problems(&self) -> Vec<Problem> {

@@ -18,15 +18,17 @@ mod reports;
 mod rounds;
 pub(crate) mod store;
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use parking_lot::Mutex;
+use tidegate_base::common::RuleName;
+use tidegate_base::health::active::Choice;
 use tidegate_cluster::overrides::Overrides;
 
 use self::conditions::Conditions;
 use self::reports::PeerReports;
-use self::store::ChoiceFile;
 use super::attendance::Attendance;
 use super::readiness::Readiness;
 use crate::overrides::pools::PoolOverrides;
@@ -44,7 +46,8 @@ pub(crate) struct ActiveBackendDeps {
 /// Takes part in the cluster's choice of active backends.
 pub(crate) struct ActiveBackends {
     deps: ActiveBackendDeps,
-    file: ChoiceFile,
+    /// The choices at the last request for a write.
+    last_saved: Mutex<HashMap<RuleName, Choice>>,
     reports: Mutex<PeerReports>,
     /// The pools whose choice cannot move.
     blocked: Mutex<Conditions>,
@@ -61,12 +64,11 @@ pub(crate) struct ActiveBackends {
 
 impl ActiveBackends {
     pub(crate) fn new(deps: ActiveBackendDeps) -> Self {
-        let file = store::create(&deps.node.config.boot_plan, deps.overrides.clone());
         let (reports, blocked, cut_off, multiple_primaries, awaits_confirmation) =
             Default::default();
         ActiveBackends {
             deps,
-            file,
+            last_saved: Mutex::default(),
             reports,
             blocked,
             cut_off,

@@ -11,7 +11,7 @@ use tidegate_base::health::active::{Decision, Electorate, PoolView, Reach, Write
 use tidegate_proxy::Snapshot;
 
 use super::reports::Report;
-use super::{ActiveBackends, multiple_primaries, store};
+use super::{ActiveBackends, multiple_primaries};
 use crate::overrides::writer_marks;
 use crate::peers::peer_calls::{PeerQuery, parse_envelope};
 
@@ -72,7 +72,7 @@ impl ActiveBackends {
             self.update_fences(now, &snapshot, reports.len() + 1, connected);
             self.update_readiness(now, &snapshot, &reports);
         }
-        store::save_changes(&self.file);
+        self.save_changed_choices();
         !views.is_empty()
     }
 

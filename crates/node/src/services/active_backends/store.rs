@@ -1,87 +1,79 @@
-//! The file in which a standalone node of 0.7.0 keeps its choices. Every node saves them with its
-//! other overrides. A standalone node also keeps this file current, because a return to 0.7.0 would
-//! otherwise send writes to an outdated backend.
+//! Saves the choices with the other overrides, and imports the file of earlier releases.
+//!
+//! A standalone node of 0.8.0 or earlier keeps its choices in `active-backends.json`. This version
+//! does not update that file, so it must delete it: after a return, 0.8.0 would revive an ended
+//! choice from it.
 
-use std::collections::HashMap;
-use std::io;
-use std::path::Path;
-use std::sync::Arc;
+use std::path::PathBuf;
+use std::sync::Weak;
 use std::time::Duration;
+use std::{fs, io};
 
-use parking_lot::Mutex;
-use tidegate_base::common::{RuleName, time};
+use tidegate_base::common::time;
 use tidegate_base::health::active::Choice;
 use tidegate_cluster::overrides::{OverrideStore, Overrides};
 use tidegate_config::Plan;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
 
-use crate::storage::registry::{ACTIVE_BACKENDS, Item, OWNER};
-use crate::storage::state_file::{SaveOutcome, SavePolicy, StateFile, StateSource, json};
+use super::ActiveBackends;
+use crate::storage::registry::{ACTIVE_BACKENDS, OWNER};
+use crate::storage::state_file::json;
 
-const POLICY: SavePolicy = SavePolicy {
-    failure_message: "cannot save the active backends",
-    min_interval: Duration::ZERO,
-    poll_interval: None,
-    retry_delay: Duration::from_secs(10),
-    wait_timeout: Duration::from_secs(1),
-};
+const LOG_TARGET: &str = "tidegate::node::active_backends";
 
-pub(super) type ChoiceFile = Arc<StateFile<Choices>>;
-
-pub(crate) struct Choices {
-    overrides: Arc<Overrides>,
-    /// The choices when the file was last marked as changed.
-    marked: Mutex<HashMap<RuleName, Choice>>,
-}
-
-pub(crate) fn create(plan: &Plan, overrides: Arc<Overrides>) -> ChoiceFile {
-    let dir = if plan.cluster.is_none() { plan.acme.state_dir.clone() } else { None };
-    StateFile::new(dir, POLICY, Choices { overrides, marked: Mutex::default() })
-}
+/// The delay before another attempt to save the imported choices.
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// Adds the choices in the file to `overrides`. A member of a cluster does so only at its first
-/// start, because it leaves the file unchanged.
-pub(crate) fn restore(plan: &Plan, overrides: &Overrides) {
+/// start, because no release updates the file in a cluster.
+pub(crate) fn import_file(plan: &Plan, overrides: &Overrides) {
     let Some(dir) = &plan.acme.state_dir else { return };
     if plan.cluster.is_some() && OWNER.path(dir).exists() {
         return;
     }
     for (pool, choice) in json::load::<(String, Choice)>(dir, &ACTIVE_BACKENDS) {
         // The store had room for these choices when they were saved.
-        let _ = overrides.issue_choice(time::now(), &pool.as_str().into(), choice);
+        let _ = overrides.import_choice(time::now(), &pool.as_str().into(), choice);
     }
 }
 
-/// Saves the choices in the background if any was issued, inherited or ended since the last call.
-pub(super) fn save_changes(file: &ChoiceFile) {
-    if file.dir().is_none() {
-        return;
-    }
-    let choices = file.source().overrides.with_store(OverrideStore::choices);
-    let mut marked = file.source().marked.lock();
-    if *marked != choices {
-        *marked = choices;
-        file.mark_changed();
-    }
+/// The path of the file, if it exists.
+pub(super) fn existing_file(plan: &Plan) -> Option<PathBuf> {
+    let path = ACTIVE_BACKENDS.path(plan.acme.state_dir.as_ref()?);
+    path.exists().then_some(path)
 }
 
-impl StateSource for Choices {
-    fn items(&self) -> &'static [Item] {
-        &[ACTIVE_BACKENDS]
-    }
-
-    fn write(&self, dir: &Path) -> io::Result<SaveOutcome> {
-        let choices = self.overrides.with_store(OverrideStore::choices);
-        // An existing file must lose its last choice, or the next start would restore it.
-        if choices.is_empty() && !ACTIVE_BACKENDS.path(dir).exists() {
-            return Ok(SaveOutcome::NothingToSave);
+/// Deletes the file at `path` once `state.json` has the choices. In an upgrade, this must not start
+/// before the commit, because the previous process may have to continue with its file.
+pub(super) async fn delete_file_when_saved(service: Weak<ActiveBackends>, path: PathBuf) {
+    loop {
+        let Some(service) = service.upgrade() else { return };
+        let keys = service.deps.overrides.with_store(OverrideStore::choice_keys);
+        if service.deps.node.save_overrides(keys).await.is_ok() {
+            break;
         }
-        let list: Vec<_> =
-            choices.iter().map(|(pool, choice)| (pool.to_string(), choice)).collect();
-        json::save(dir, &ACTIVE_BACKENDS, &list)?;
-        Ok(SaveOutcome::Written)
+        drop(service);
+        sleep(RETRY_DELAY).await;
     }
+    if let Ok(Err(error)) = spawn_blocking(move || fs::remove_file(path)).await
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        tracing::warn!(target: LOG_TARGET, file = ACTIVE_BACKENDS.name, %error, "cannot delete an obsolete state file");
+    }
+}
 
-    fn has_unmarked_changes(&self, _dir: &Path) -> bool {
-        false
+impl ActiveBackends {
+    /// Starts a write on a standalone node if any choice has changed since the last call. The regular
+    /// write can take a second, and no peer would correct an outdated choice after a crash.
+    pub(super) fn save_changed_choices(&self) {
+        let Some(store) = &self.deps.node.standalone_store else { return };
+        let choices = self.deps.overrides.with_store(OverrideStore::choices);
+        let mut last_saved = self.last_saved.lock();
+        if *last_saved != choices {
+            *last_saved = choices;
+            let keys = self.deps.overrides.with_store(OverrideStore::choice_keys);
+            store.start_saving_overrides(keys);
+        }
     }
 }

@@ -123,12 +123,12 @@ pub const MAINTENANCE: Item = Item {
     backup: Backup::Omit,
 };
 
-/// A standalone node copies the choices from [`NODE_STATE`] to this file, where 0.7.0 expects them.
+/// Only releases up to 0.8.0 write this file. The node moves its choices to [`NODE_STATE`].
 pub const ACTIVE_BACKENDS: Item = Item {
     name: "active-backends.json",
     contents: "the active backends",
     scope: Scope::Cluster,
-    repair: Repair::Monitor,
+    repair: Repair::Never,
     damage: Damage::SetAside,
     backup: Backup::Copy { except: &[] },
 };

@@ -53,7 +53,7 @@ impl IdleNode {
             let saved = StateDir::open(&fixture.state_dir()).unwrap().read().unwrap();
             node.overrides.merge(time::now(), &saved.overrides);
         }
-        active_backends::store::restore(&node.plan, &node.overrides);
+        active_backends::store::import_file(&node.plan, &node.overrides);
         node
     }
 
