@@ -43,7 +43,6 @@ fn replace_binary(writers: &Writers, node: &UpgradableNode, program: &Path, writ
     thread::scope(|scope| {
         let upgrade = scope.spawn(|| {
             node.install(program);
-            // The commands of 0.7.0 cannot fetch a generated token.
             node.cli("upgrade").unwrap();
         });
         while !upgrade.is_finished() {

@@ -10,8 +10,6 @@ use super::step::Fault;
 pub(super) struct History {
     pub(super) size: usize,
     pub(super) has_all_features: bool,
-    /// Whether the nodes run different releases after the round's commands.
-    pub(super) has_mixed_versions: bool,
     pub(super) start: f64,
     /// The state that all nodes had at the start.
     pub(super) initial: State,

@@ -44,10 +44,6 @@ impl Machine {
         fs::rename(self.dir.join("tidegate.new"), self.dir.join("tidegate")).unwrap();
     }
 
-    pub(super) fn installed_binary(&self) -> PathBuf {
-        fs::read_link(self.dir.join("tidegate")).unwrap()
-    }
-
     pub(super) fn start(&self) {
         let mut guard = Command::new("sh");
         guard.args(["-c", GUARD_SCRIPT]).stdin(Stdio::piped()).process_group(0);

@@ -171,9 +171,6 @@ fn run_round(bed: &Testbed, number: usize, round: &Round) -> Vec<Violation> {
         }
     });
     bed.history.lock().healed = Some(bed.now());
-    let first_binary = bed.machines[0].installed_binary();
-    bed.history.lock().has_mixed_versions =
-        bed.machines.iter().any(|machine| machine.installed_binary() != first_binary);
     let min_length = match round.lasting {
         // Every certificate must become due during the fault.
         Some(_) => CERTIFICATE_LIFETIME as f64 * 0.75,

@@ -214,6 +214,24 @@ fn outdated_copy_of_a_connection_to_a_demoted_primary_is_cut() {
 
 #[test]
 #[ignore = "release: needs root, nftables and the previous release"]
+fn connection_survives_moves_to_and_from_a_node_of_the_previous_release() {
+    let requirements = [&REQUIREMENTS[..], &[Requirement::EarlierReleases]].concat();
+    let Some(_permit) = acquire_permit(&requirements) else { return };
+    let (mut lab, target) = start(2, "");
+    lab.kill(1);
+    lab.nodes[1].relaunch_with(Command::new(previous_release()));
+    lab.wait_settled();
+
+    let connection = lab.connect(target).unwrap();
+    for holder in [0, 1] {
+        lab.wait_copied(holder, V4, 1);
+        Failure::Move.inject(&mut lab, holder);
+        connection.echo().unwrap();
+    }
+}
+
+#[test]
+#[ignore = "release: needs root, nftables and the previous release"]
 fn address_moves_to_and_from_a_node_of_the_previous_release() {
     let requirements = [&REQUIREMENTS[..], &[Requirement::EarlierReleases]].concat();
     let Some(_permit) = acquire_permit(&requirements) else { return };

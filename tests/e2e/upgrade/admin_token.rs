@@ -1,4 +1,4 @@
-//! The admin token in a return to 0.7.0, whose commands cannot fetch a generated token, and in a backup.
+//! The admin token in a return to the previous release, and in a backup.
 
 use std::fs;
 use std::process::Command;
@@ -6,7 +6,7 @@ use std::process::Command;
 use super::{TIMEOUT, UpgradableNode};
 use crate::earlier_releases::previous_release;
 use crate::harness::server::temp_dir;
-use crate::harness::{Requirement, acquire_permit, binary, run, try_run, wait_until};
+use crate::harness::{Requirement, acquire_permit, binary, run, wait_until};
 
 const RULES: &str = "workers: 1
 rules: [{ listen: '127.0.0.1:0', protocol: http, routes: [{ respond: 200 }] }]
@@ -14,7 +14,7 @@ rules: [{ listen: '127.0.0.1:0', protocol: http, routes: [{ respond: 200 }] }]
 
 #[test]
 #[ignore = "release: needs the previous release"]
-fn return_to_0_7_0_needs_the_current_command_or_the_admin_file() {
+fn command_of_the_previous_release_finds_the_generated_token() {
     let Some(_permit) = acquire_permit(&[Requirement::EarlierReleases]) else { return };
     let dir = temp_dir();
     let admin_file = dir.path().join("admin.json");
@@ -32,11 +32,7 @@ fn return_to_0_7_0_needs_the_current_command_or_the_admin_file() {
     };
 
     node.install(&previous_release());
-    let mut without_token = previous_upgrade();
-    without_token.args(["--admin", &format!("http://{}", node.admin)]);
-    let output = try_run(&mut without_token, TIMEOUT).unwrap();
-    assert!(String::from_utf8_lossy(&output.stderr).contains("token is required"), "{output:?}");
-    node.command("upgrade").unwrap();
+    run(previous_upgrade().args(["--admin", &format!("http://{}", node.admin)]), TIMEOUT);
     assert!(runs_previous_release());
 
     // The package's scripts use the file in both directions.

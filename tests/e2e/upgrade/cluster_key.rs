@@ -1,4 +1,4 @@
-//! How the keyless clusters of 0.7.0 get a key, and how a node returns to that release.
+//! How a keyless cluster of the previous release gets a key, and how a node returns to that release.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -22,6 +22,7 @@ const QUOTA: usize = 9;
 /// The time until `accept_plaintext_until`, which must suffice for three upgrades on a busy host.
 const ROLLOUT_TIME: Duration = Duration::from_secs(60);
 const DROPPED: &str = "tidegate_gossip_dropped_total";
+const INSECURE: &str = "  insecure: true\n";
 
 struct Member {
     node: UpgradableNode,
@@ -31,7 +32,7 @@ struct Member {
 }
 
 impl Member {
-    /// Prepares a node of 0.7.0 without a key.
+    /// Prepares a node of the previous release without a key.
     fn new(name: &str, seeds: &[SocketAddr], backend: &Backend) -> Member {
         let node = UpgradableNode::stopped(Host::local(), name, &previous_release());
         let [gossip, web, limited] = [(); 3].map(|()| free_loopback_addr());
@@ -51,11 +52,10 @@ cluster:
   bind_addr: '{gossip}'
   peers: {seeds:?}
   state_dir: state
-",
+{INSECURE}",
             node.admin,
             backend.address()
         );
-        // `rewrite_config` would add a key.
         fs::write(node.config_path(), config).unwrap();
         Member { node, gossip, web, limited }
     }
@@ -69,9 +69,10 @@ cluster:
         });
     }
 
+    /// Removes `insecure` from the `cluster` section, and appends `lines` to it.
     fn add_cluster_settings(&self, lines: &str) {
         let config = fs::read_to_string(self.node.config_path()).unwrap();
-        fs::write(self.node.path("edited"), config + lines).unwrap();
+        fs::write(self.node.path("edited"), config.replace(INSECURE, "") + lines).unwrap();
         fs::rename(self.node.path("edited"), self.node.config_path()).unwrap();
     }
 
@@ -79,7 +80,7 @@ cluster:
         !self.node.status()["gossip"]["keys"].as_array().unwrap().is_empty()
     }
 
-    /// Upgrades to the binary under test with the command of 0.7.0, which needs no token.
+    /// Upgrades to the binary under test with the command of the previous release.
     fn upgrade(&self) -> String {
         self.node.install(&binary());
         let mut command = Command::new(previous_release());
@@ -87,7 +88,7 @@ cluster:
     }
 }
 
-/// Starts three nodes of 0.7.0. The first node is the only seed.
+/// Starts three nodes of the previous release. The first node is the only seed.
 fn start_keyless_cluster(backend: &Backend) -> Vec<Member> {
     let mut members: Vec<Member> = Vec::new();
     for name in NODE_NAMES {
@@ -147,7 +148,7 @@ fn keyless_cluster_gets_a_key_without_a_failed_request() {
             "  keys_file: {keys_file:?}\n  accept_plaintext_until: '{until}'\n"
         ));
     }
-    // Version 0.7.0 reloads the edited file, but leaves the key to its successor.
+    // The running process reloads the edited file, but leaves the key to its successor.
     for member in &members {
         wait_until("the node reloads its file", TIMEOUT, || {
             member.node.status()["config"].to_string().contains("cluster.keys_file").then_some(())
@@ -212,10 +213,17 @@ fn keyless_node_refuses_the_upgrade_and_restarts_with_only_its_known_peers() {
         let has_copy = first.node.path("last-good/last-good.json").exists();
         (has_copy && state.matches("127.0.0.1").count() >= 2).then_some(())
     });
+    first.add_cluster_settings("");
     first.node.install(&binary());
     let error = first.node.command("upgrade").unwrap_err();
     assert!(error.contains("cluster: has no key"), "{error}");
     assert_eq!(get(first.web, "/"), 200);
+
+    // A last good copy of 0.7.0 or earlier can have neither a key nor `insecure`.
+    first.node.kill_process_group();
+    let copy = first.node.path("last-good/last-good.json");
+    let text = fs::read_to_string(&copy).unwrap();
+    fs::write(&copy, text.replace(r"  insecure: true\n", "")).unwrap();
 
     // This node has no seeds, so it recognizes its peers only from its saved state.
     first.spawn();
@@ -228,10 +236,11 @@ fn keyless_node_refuses_the_upgrade_and_restarts_with_only_its_known_peers() {
 
 #[test]
 #[ignore = "release: needs the previous release"]
-fn return_to_a_release_without_secrets_requires_an_exported_key() {
+fn return_to_the_previous_release_keeps_the_key_from_a_secret() {
     let Some(_permit) = acquire_permit(&[Requirement::EarlierReleases]) else { return };
     let backend = Backend::http("b");
     let mut member = Member::new("n1", &[], &backend);
+    member.add_cluster_settings("");
     let with_secret = |program: &Path| {
         let mut command = Command::new(program);
         command.env("TIDEGATE_CLUSTER_SECRET", SECRET);
@@ -242,12 +251,6 @@ fn return_to_a_release_without_secrets_requires_an_exported_key() {
     member.node.wait_ready();
 
     member.node.install(&previous_release());
-    let error = member.node.command("upgrade").unwrap_err();
-    assert!(error.contains("`tidegate keys export --output FILE`"), "{error}");
-    let mut export = with_secret(&binary());
-    export.args(["keys", "export", "--output", "cluster.keys"]).current_dir(member.node.path(""));
-    run(&mut export, TIMEOUT);
-    member.add_cluster_settings("  keys_file: cluster.keys\n");
     member.node.command("upgrade").unwrap();
     assert!(member.is_encrypted());
 }

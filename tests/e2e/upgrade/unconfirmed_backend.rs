@@ -31,7 +31,7 @@ fn new_process_waits_only_if_the_previous_process_did() {
     };
     wait_until("the choice is saved", TIMEOUT, paced(is_saved));
 
-    // A return to 0.7.0 during a wait leaves this file behind.
+    // The marker of an earlier wait remains if the node has failed to delete it.
     let marker = node.path("state/unconfirmed-backends");
     fs::write(&marker, "").unwrap();
     node.upgrade();

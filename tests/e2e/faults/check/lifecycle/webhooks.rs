@@ -14,9 +14,7 @@ const REPORTED_OUTAGE: f64 = 18.0;
 /// Returns a message that the receiver is still waiting for.
 pub(super) fn find_unrecovered(history: &History) -> Option<Violation> {
     let latest: BTreeMap<_, _> = history.lifecycle.alerts.iter().map(|a| (&a.key, a)).collect();
-    // The previous release reports drift for as long as a peer runs a version with other defaults.
-    let may_stay = |key: &str| history.has_mixed_versions && key.ends_with("/drift");
-    let message = match latest.values().find(|alert| !alert.is_resolved && !may_stay(&alert.key)) {
+    let message = match latest.values().find(|alert| !alert.is_resolved) {
         Some(alert) => format!("the problem {} from {:.2} is not resolved", alert.key, alert.at),
         None => format!("the failure of n{} was not reported", find_unreported(history)?),
     };
@@ -76,18 +74,6 @@ mod tests {
         assert!(after(20, &[]).is_some());
         assert!(after(20, &[false]).is_some());
         assert!(after(20, &[false, true, false]).is_some());
-    }
-
-    #[test]
-    fn only_drift_between_versions_may_stay_unresolved() {
-        let is_accepted = |key: &str, has_mixed_versions| {
-            let mut history = History { has_mixed_versions, ..with_alerts(healthy(30), &[false]) };
-            history.lifecycle.alerts[0].key = key.into();
-            find_unrecovered(&history).is_none()
-        };
-        assert!(is_accepted("node/n1/drift", true));
-        assert!(!is_accepted("node/n1/drift", false));
-        assert!(!is_accepted("node/n1/", true));
     }
 
     #[test]
