@@ -244,7 +244,7 @@ fn check_package_upgrade(container: &SystemdContainer) {
     container.exec(&format!("rm -r {drop_in}; systemctl daemon-reload; tidegate health"));
 
     let pid = container.property("MainPID");
-    let output = container.exec("/var/lib/dpkg/info/tidegate.postinst configure 0.6.0-1 2>&1");
+    let output = container.exec("/var/lib/dpkg/info/tidegate.postinst configure 0.7.0-1 2>&1");
     assert!(output.contains("stop the service on all nodes"), "{output}");
     assert_eq!(container.property("MainPID"), pid);
 }
