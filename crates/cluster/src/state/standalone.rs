@@ -139,7 +139,6 @@ impl StandaloneStore {
 #[cfg(test)]
 mod tests {
     use std::net::IpAddr;
-    use std::time::Duration;
 
     use tidegate_test_support::wait::block_until;
 
@@ -164,19 +163,14 @@ mod tests {
         assert_eq!(loaded.digest(), overrides.digest());
     }
 
-    /// The regular writes are a second apart, so they would take twice the allowed time.
+    /// Without a change, the next regular write would come after an hour.
     #[test]
     fn requested_save_does_not_wait_for_the_next_regular_write() {
-        let (dir, overrides) = (tempfile::tempdir().unwrap(), Overrides::empty());
-        let store = StandaloneStore::open(dir.path(), &overrides, None).unwrap();
-        let saved_count = || StateDir::peek(dir.path()).map_or(0, |saved| saved.overrides.len());
-        let start = time::now();
-        for host in 1..=20 {
-            ban(&overrides, host);
-            store.start_saving_overrides(Vec::new());
-            block_until("the ban is saved", || saved_count() == usize::from(host));
-        }
-        assert!(time::now() < start + Duration::from_secs(10));
+        let dir = tempfile::tempdir().unwrap();
+        let store = StandaloneStore::open(dir.path(), &Overrides::empty(), None).unwrap();
+        block_until("the first state is written", || store.status().written() == 1);
+        store.start_saving_overrides(Vec::new());
+        block_until("the state is written again", || store.status().written() == 2);
     }
 
     #[test]
