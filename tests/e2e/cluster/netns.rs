@@ -18,11 +18,10 @@ use crate::harness::{
     Requirement, acquire_permit, binary, repo_root, report, run, try_run, wait_until,
 };
 
-const REQUIREMENTS: [Requirement; 4] = [
+const REQUIREMENTS: [Requirement; 3] = [
     Requirement::Root,
     Requirement::Tool("ip", "iproute2"),
     Requirement::Tool("iptables", "iptables"),
-    Requirement::Exclusive("LAN tests"),
 ];
 
 /// Hosts on one network. They exist until this value is dropped.

@@ -361,48 +361,60 @@ async fn only_long_waits_above_low_priority_are_reported_beside_the_notice() {
     wait_until("the overview has the warning", || reports("is queuing clients")).await;
 }
 
-/// The backend has two workers, and receives twice its capacity after a calm start.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "sends a surge for several seconds"]
-async fn auto_moves_the_queue_from_the_backend_to_the_nodes() {
+async fn auto_moves_the_queue_from_the_backend_to_the_node() {
+    assert_queue_moves_to_the_nodes(1, false).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "sends a surge for several seconds"]
+async fn auto_moves_the_queue_from_the_backend_to_three_nodes() {
+    assert_queue_moves_to_the_nodes(3, false).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "sends a surge for several seconds"]
+async fn auto_moves_the_queue_of_requests_with_a_body() {
+    assert_queue_moves_to_the_nodes(1, true).await;
+}
+
+/// The backend has two workers, and receives twice its capacity after a calm start.
+async fn assert_queue_moves_to_the_nodes(size: usize, has_body: bool) {
     const WORK: Duration = Duration::from_millis(100);
-    for (size, has_body) in [(1, false), (3, false), (1, true)] {
-        let workers = Arc::new(Semaphore::new(2));
-        let backend = Backend::start(move |mut stream| {
-            let workers = Arc::clone(&workers);
-            async move {
-                read_head(&mut stream).await;
-                if has_body {
-                    stream.read_u8().await.unwrap();
-                }
-                let _worker = workers.acquire().await;
-                sleep(WORK).await;
-                let _ = stream.write_all(OK).await;
+    let workers = Arc::new(Semaphore::new(2));
+    let backend = Backend::start(move |mut stream| {
+        let workers = Arc::clone(&workers);
+        async move {
+            read_head(&mut stream).await;
+            if has_body {
+                stream.read_u8().await.unwrap();
             }
-        })
-        .await;
-        let keys =
-            format!("{HTTP}, backends: ['{}'], backend_connection_limit: auto", backend.address);
-        let nodes = start_cluster(size, &keys).await;
-        for node in nodes.iter().cycle().take(18) {
-            assert!(exchange(node, has_body).await.starts_with("http/1.1 200 "));
+            let _worker = workers.acquire().await;
+            sleep(WORK).await;
+            let _ = stream.write_all(OK).await;
         }
-        assert!(!has_limit(&nodes[0]).await);
-        let surge = nodes.iter().cycle().zip(0..320).map(|(node, index)| async move {
-            sleep(WORK / 4 * index).await;
-            exchange(node, has_body).await
-        });
-        let heads = join_all(surge).await;
-        let count = |start: &str| heads.iter().filter(|head| head.starts_with(start)).count();
-        let (served, shed) = (count("http/1.1 200 "), count("http/1.1 503 "));
-        assert!(served > 0 && shed > 0 && served + shed == heads.len(), "{served} and {shed}");
-        assert!(join_all(nodes.iter().map(has_limit)).await.contains(&true));
-        let problems = join_all(nodes.iter().map(overloads)).await.concat();
-        assert!(problems.iter().any(|text| text.contains("limit is lowered")), "{problems:?}");
-        for node in &nodes {
-            wait_until("the overload has ended", || async { overloads(node).await.is_empty() })
-                .await;
-        }
+    })
+    .await;
+    let keys = format!("{HTTP}, backends: ['{}'], backend_connection_limit: auto", backend.address);
+    let nodes = start_cluster(size, &keys).await;
+    for node in nodes.iter().cycle().take(18) {
+        assert!(exchange(node, has_body).await.starts_with("http/1.1 200 "));
+    }
+    assert!(!has_limit(&nodes[0]).await);
+    let surge = nodes.iter().cycle().zip(0..320).map(|(node, index)| async move {
+        sleep(WORK / 4 * index).await;
+        exchange(node, has_body).await
+    });
+    let heads = join_all(surge).await;
+    let count = |start: &str| heads.iter().filter(|head| head.starts_with(start)).count();
+    let (served, shed) = (count("http/1.1 200 "), count("http/1.1 503 "));
+    assert!(served > 0 && shed > 0 && served + shed == heads.len(), "{served} and {shed}");
+    assert!(join_all(nodes.iter().map(has_limit)).await.contains(&true));
+    let problems = join_all(nodes.iter().map(overloads)).await.concat();
+    assert!(problems.iter().any(|text| text.contains("limit is lowered")), "{problems:?}");
+    for node in &nodes {
+        wait_until("the overload has ended", || async { overloads(node).await.is_empty() }).await;
     }
 }
 
