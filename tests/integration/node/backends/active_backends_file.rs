@@ -11,7 +11,7 @@ use tidegate_admin::api_types::Status;
 use super::active_standby::{
     Server, connect_all, fail_over, rule, saved_choice, status, wait_for_saved_failover,
 };
-use crate::node::world::{TestNode, unique_host, wait_until};
+use crate::node::world::{TestNode, unique_host, wait_until, wait_until_released};
 
 const FILE_NAME: &str = "active-backends.json";
 
@@ -30,6 +30,25 @@ async fn file_is_imported_and_then_deleted() {
         wait_until("the file is deleted", || async { !file.exists() }).await;
         assert!(saved_choice(dir.path(), "db").is_some());
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn existing_member_deletes_an_outdated_file_without_importing_it() {
+    let servers = [Server::start().await, Server::start().await];
+    let (_source, outdated) = directory_with_file(&servers).await;
+    let (host, dir) = (unique_host(), tempfile::tempdir().unwrap());
+    let rules = config(dir.path(), host, &servers);
+    let config = format!("cluster: {{ bind_addr: '{host}:9090' }}\n{rules}");
+    let nodes = [TestNode::start(host, &config).await];
+    connect_all(&nodes, &servers[0]).await;
+    drop(nodes);
+    wait_until_released(host, dir.path()).await;
+
+    let file = dir.path().join(FILE_NAME);
+    fs::copy(outdated, &file).unwrap();
+    let nodes = [TestNode::start(host, &config).await];
+    wait_until("the file is deleted", || async { !file.exists() }).await;
+    connect_all(&nodes, &servers[0]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
