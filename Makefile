@@ -38,7 +38,7 @@ kill: ## Kill a node of the container cluster under load and report what clients
 	deploy/kill-a-node
 
 lint: ## Check formatting, clippy and rustdoc as CI does
-	.ci/run fmt clippy doc
+	.ci/run fmt library clippy doc
 
 bench: ## Benchmark limiter decisions; to compare with HAProxy and nginx: make bench NAME=peers
 	cargo bench --bench $(or $(NAME),decision)

@@ -1,6 +1,6 @@
 # The stages that install tools, and their helpers. .ci/run sources this file.
 
-stage_compiler() { install_missing gcc:gcc python3:python3; }
+stage_compiler() { install_missing gcc:gcc python3:python3 jq:jq; }
 
 # Tools for the cost check and the end-to-end tests.
 stage_packages() {
@@ -14,7 +14,7 @@ stage_packages() {
         varnishtest:varnish htpasswd:apache2-utils promtool:prometheus goaccess:goaccess \
         iperf3:iperf3 wrk:wrk h2load:nghttp2-client slowhttptest:slowhttptest \
         pebble:pebble knotd:knot kdig:knot-dnsutils named:bind9 caddy:caddy faketime:faketime \
-        git:git jq:jq \
+        git:git \
         chromium:chromium chromedriver:chromium-driver strace:strace valgrind:valgrind systemd-analyze:systemd \
         /usr/lib/python3/dist-packages/jwt:python3-jwt /usr/lib/python3/dist-packages/cryptography:python3-cryptography \
         /usr/lib/python3/dist-packages/jsonschema:python3-jsonschema /usr/lib/python3/dist-packages/yaml:python3-yaml

@@ -12,6 +12,15 @@ from cyclonedx.validation.json import JsonStrictValidator
 sys.exit(JsonStrictValidator(SchemaVersion.V1_6).validate_str(sys.stdin.read()))'
 }
 
+# Lints the libraries also as they are compiled without their tests. `--all-targets` omits the end-to-end tests.
+stage_clippy() {
+    cargo clippy --locked --workspace --all-targets -- -D warnings
+    cargo clippy --locked --workspace --test e2e -- -D warnings
+}
+
+# The README's command with the unoptimized libraries that a user gets.
+stage_unoptimized_test() { CARGO_BUILD_BUILD_DIR=${CARGO_BUILD_BUILD_DIR:-$target} CARGO_TARGET_DIR=$target/unoptimized cargo test; }
+
 stage_doc() { RUSTDOCFLAGS='-D warnings' cargo doc --locked --workspace --no-deps; }
 
 # Builds each crate from its archive, with only its own features, as `cargo publish` does.
@@ -43,7 +52,7 @@ stage_earlier_releases() (
 )
 
 # The unit and integration tests that only measure, need an idle host, or are expensive variants of other tests.
-stage_measurements() { run_tests "$dev_tests" --tier release --exclude-target simulations --threads 1; }
+stage_measurements() { run_tests "$default_tests" --tier release --exclude-target simulations --threads 1; }
 
 # The default tier is repeated at full size.
 stage_long_simulations() { run_simulations --tier release --tier default; }

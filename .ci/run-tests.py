@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs the tests of one tier from binaries that Cargo has built, and records the duration of each test.
+"""Runs the tests of one tier from binaries that Cargo has built.
 
 The `#[ignore]` attribute of a test selects its tier, so that every test belongs to exactly one:
 
@@ -22,9 +22,6 @@ from typing import Literal, get_args
 Tier = Literal["default", "slow", "release", "generator"]
 
 IGNORED = re.compile(r"^test (\S+)(?: - should panic)? \.\.\. ignored(?:, (.*))?$", re.MULTILINE)
-RUNNER_DURATION = re.compile(r"^test (\S+) .* <([\d.]+)s>$")
-# The runner's figure for an end-to-end test includes the wait for a permit, so the harness reports its own.
-PERMIT_DURATION = re.compile(r"DURATION (\S+) ([\d.]+)$")
 
 
 @dataclass(frozen=True)
@@ -47,23 +44,19 @@ def main() -> int:
     # The tests of a procedural macro link the standard library dynamically.
     libraries = subprocess.check_output(["rustc", "--print", "target-libdir"], text=True).strip()
     os.environ["LD_LIBRARY_PATH"] = os.pathsep.join(filter(None, [os.getenv("LD_LIBRARY_PATH"), libraries]))
-    durations: dict[str, float] = {}
     passed = True
     selected_count = 0
     for binary in read_binaries(args.artifacts):
-        if binary.target in args.exclude_target:
+        if binary.target in args.exclude_target or args.target not in (None, binary.target):
             continue
         names = [name for name, tier in assign_tiers(binary).items() if is_selected(name, tier, args)]
         selected_count += len(names)
         if args.list:
             sys.stdout.writelines(f"{binary.target} {name}\n" for name in names)
         elif names:
-            passed &= run(binary, names, args.threads, durations)
+            passed &= run(binary, names, args.threads)
     if selected_count == 0:
         sys.exit(f"no test in the tiers {args.tier} matches {args.filter!r}; check the filter and the #[ignore] reasons")
-    if args.durations:
-        slowest_first = sorted(durations.items(), key=lambda item: -item[1])
-        args.durations.write_text("".join(f"{seconds:8.2f} {name}\n" for name, seconds in slowest_first))
     return 0 if passed else 1
 
 
@@ -71,13 +64,13 @@ def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("artifacts", type=Path, help="the output of `cargo test --no-run --message-format json`")
     parser.add_argument("--tier", action="append", required=True, choices=get_args(Tier), help="run this tier")
+    parser.add_argument("--target", metavar="NAME", help="run only this binary")
     parser.add_argument("--exclude-target", action="append", default=[], metavar="NAME", help="skip this binary")
     parser.add_argument("--filter", default="", metavar="REGEX", help="run only the tests whose name matches")
     parser.add_argument(
         "--skip-default", action="append", default=[], metavar="REGEX", help="skip these tests of the default tier"
     )
     parser.add_argument("--threads", type=int, default=8, help="run this many tests concurrently")
-    parser.add_argument("--durations", type=Path, metavar="FILE", help="write the durations to this file")
     parser.add_argument("--list", action="store_true", help="print the tests instead of running them")
     return parser.parse_args()
 
@@ -119,29 +112,14 @@ def is_selected(name: str, tier: Tier, args: argparse.Namespace) -> bool:
     return tier in args.tier and re.search(args.filter, name) is not None
 
 
-def run(binary: Binary, names: list[str], threads: int, durations: dict[str, float]) -> bool:
-    """Runs the named tests, adds their durations to `durations`, and returns whether all passed."""
+def run(binary: Binary, names: list[str], threads: int) -> bool:
+    """Runs the named tests, and returns whether all passed. The output includes their durations."""
     print(f"Running {binary.target}", flush=True)
-    options = ["--include-ignored", "--exact", f"--test-threads={threads}", "-Zunstable-options", "--report-time"]
-    # RUSTC_BOOTSTRAP allows `--report-time`. The seed is the same as in .cargo/config.toml.
-    environment = {"PROPTEST_RNG_SEED": "1", **os.environ, "RUSTC_BOOTSTRAP": "1", "TIDEGATE_E2E_DURATIONS": "1"}
-    with subprocess.Popen(
-        [binary.path, *options, *names],
-        cwd=binary.directory,
-        env=environment,
-        stdout=subprocess.PIPE,
-        text=True,
-        errors="replace",
-    ) as process:
-        assert process.stdout is not None
-        for line in process.stdout:
-            if match := PERMIT_DURATION.search(line):
-                durations[f"{binary.target} {match[1]}"] = float(match[2])
-                continue
-            if match := RUNNER_DURATION.match(line):
-                durations.setdefault(f"{binary.target} {match[1]}", float(match[2]))
-            print(line, end="", flush=True)
-    return process.returncode == 0
+    options = ["--include-ignored", "--exact", f"--test-threads={threads}"]
+    command = [Path(__file__).resolve().with_name("timed-test"), binary.path, *options, *names]
+    # The seed is the same as in .cargo/config.toml.
+    environment = {"PROPTEST_RNG_SEED": "1", **os.environ, "TIDEGATE_E2E_DURATIONS": "1"}
+    return subprocess.run(command, cwd=binary.directory, env=environment, check=False).returncode == 0
 
 
 if __name__ == "__main__":

@@ -71,25 +71,30 @@ stage_workflows() {
     actionlint .github/workflows/*.yml
 }
 
-stage_build() { cargo test --locked --no-run --message-format json-render-diagnostics >"$dev_tests"; }
+# One build serves all tests. .cargo/optimized.toml selects the same build, but would also enlarge the simulations.
+with_optimizations() { RUSTC_WORKSPACE_WRAPPER=$PWD/.cargo/optimized-rustc "$@"; }
 
-# Builds the simulations, the end-to-end tests and their binary. It compiles only tidegate's own crates again.
-stage_optimized() {
-    optimized_cargo test --locked --no-run --test simulations --test e2e --message-format json-render-diagnostics >"$optimized_tests"
-}
+# Builds the given targets, and prints Cargo's messages as JSON.
+build_tests() { with_optimizations cargo test --locked --no-run --message-format json "$@"; }
 
-# Shares the intermediate files with the dev build, but does not replace that build's binary.
-optimized_cargo() {
-    CARGO_BUILD_BUILD_DIR=${CARGO_BUILD_BUILD_DIR:-$target} CARGO_TARGET_DIR=$target/optimized \
-        cargo --config .cargo/optimized.toml "$@"
-}
+# Prints the errors and warnings among Cargo's messages, and fails if there is one. Cargo repeats them for an unchanged target.
+reject_diagnostics() { jq --join-output 'select(.reason == "compiler-message").message.rendered' | { ! grep ''; }; }
+
+# Builds and lints the binary, and the tests that `cargo test` runs.
+stage_build() { build_tests | tee "$default_tests" | reject_diagnostics; }
+
+# Builds and lints the end-to-end tests and the benchmarks.
+stage_build_e2e() { build_tests --test e2e --bench '*' | tee "$e2e_tests" | reject_diagnostics; }
+
+# Lints the library without the `node` feature, and without the features that tests enable.
+stage_library() { cargo clippy --locked --package tidegate --no-default-features --lib -- -D warnings; }
 
 # A new user's first commands, in an empty directory.
 stage_quickstart() (
     cd "$(mktemp -d)"
-    "$optimized_binary" init
-    "$optimized_binary" check
-    "$optimized_binary" demo >guide &
+    "$binary" init
+    "$binary" check
+    "$binary" demo >guide &
     trap 'kill $!' EXIT
     timeout 30 bash -c 'until grep -q "/#sign-in=" guide; do sleep 0.1; done'
     curl --fail --silent --show-error --output dashboard "$(grep -o 'http://.*/#sign-in=.*' guide)"
@@ -100,35 +105,31 @@ stage_quickstart() (
     rm -r "$PWD"
 )
 
-# `--all-targets` omits the end-to-end tests. The last command checks the library without the `node` feature, and without
-# the features that tests enable.
-stage_clippy() {
-    cargo clippy --locked --workspace --all-targets -- -D warnings
-    cargo clippy --locked --workspace --test e2e -- -D warnings
-    cargo clippy --locked --package tidegate --no-default-features --lib -- -D warnings
+# Instructions and system calls per request must stay within 3% of the recorded values.
+stage_cost() { benches/cost/check.py "$binary"; }
+
+# The README's command. It also replays the fuzz corpus.
+stage_test() {
+    local host
+    host=$(rustc --print host-tuple | tr a-z- A-Z_)
+    with_optimizations env "CARGO_TARGET_${host}_RUNNER=$PWD/.ci/timed-test" cargo test
 }
 
-# Instructions and system calls per request must stay within 3% of the recorded values.
-stage_cost() { benches/cost/check.py "$optimized_binary"; }
-
-# Exactly the README's command. It also replays the fuzz corpus.
-stage_test() { cargo test; }
-
 # The unit and integration tests that `cargo test` ignores. The simulations have a stage of their own.
-stage_slow() { run_tests "$dev_tests" --tier slow --exclude-target simulations; }
+stage_slow() { run_tests "$default_tests" --tier slow --exclude-target simulations; }
 
 # `cargo test` runs the first case of the other simulations, and the stage `long_simulations` runs all their cases.
 stage_simulations() { run_simulations --tier slow; }
 
 # The simulations may get only idle CPU time, so this omits the tests that use real time. `cargo test` runs them.
 run_simulations() {
-    SIM_FULL_SIZE=1 run_tests "$optimized_tests" --exclude-target e2e --threads "$(nproc)" \
+    SIM_FULL_SIZE=1 run_tests "$default_tests" --target simulations --threads "$(nproc)" \
         --skip-default '^(loopback|dns_seeds|replication::channel)::|^purges::real_agents' "$@"
 }
 
 stage_e2e() { FAULT_NODES=${FAULT_NODES:-3} FAULT_SECONDS=${FAULT_SECONDS:-40} run_e2e --tier default --tier slow; }
 
 # The harness limits how many tests run in parallel; the remaining threads wait.
-run_e2e() { TIDEGATE_E2E_REQUIRE=1 run_tests "$optimized_tests" --exclude-target simulations --threads 1024 "$@"; }
+run_e2e() { TIDEGATE_E2E_REQUIRE=1 run_tests "$e2e_tests" --target e2e --threads 1024 "$@"; }
 
-run_tests() { .ci/run-tests.py --durations "$logs/$stage.durations" --filter "${TEST_FILTER:-}" "$@"; }
+run_tests() { .ci/run-tests.py --filter "${TEST_FILTER:-}" "$@"; }

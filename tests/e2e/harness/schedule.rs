@@ -46,7 +46,7 @@ impl Drop for TestPermit {
     fn drop(&mut self) {
         lock().finish(self.lane);
         CHANGED.notify_all();
-        // `.ci/run-tests.py` records these lines. The test runner's own figure includes the wait.
+        // `.ci/durations.py` reads these lines. The test runner's own figure includes the wait.
         if env::var_os("TIDEGATE_E2E_DURATIONS").is_some() {
             let (thread, seconds) = (thread::current(), self.started_at.elapsed().as_secs_f64());
             let _ =
