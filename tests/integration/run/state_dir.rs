@@ -16,6 +16,8 @@ struct Instance {
     admin: u16,
     state_variable: Option<PathBuf>,
     temp_dir: Option<PathBuf>,
+    home: Option<PathBuf>,
+    working_dir: Option<PathBuf>,
 }
 
 impl Instance {
@@ -26,7 +28,16 @@ impl Instance {
             admin: free_port(),
             state_variable: None,
             temp_dir: None,
+            home: None,
+            working_dir: None,
         }
+    }
+
+    /// An instance for which `dir` has the directories `home` and `tmp`, and is itself not temporary.
+    fn with_home(dir: &Path, config: PathBuf) -> Instance {
+        let [home, temp_dir] = ["home", "tmp"].map(|name| Some(dir.join(name)));
+        home.iter().chain(&temp_dir).for_each(|dir| fs::create_dir_all(dir).unwrap());
+        Instance { temp_dir, home, ..Instance::new(config) }
     }
 
     fn command(&self) -> Command {
@@ -34,6 +45,11 @@ impl Instance {
         command.env("LISTEN", self.listen.to_string()).env("ADMIN", self.admin.to_string());
         command.env("TIDEGATE_ADMIN", format!("127.0.0.1:{}", self.admin));
         command.envs(self.temp_dir.iter().map(|dir| ("TMPDIR", dir)));
+        command.env_remove("XDG_STATE_HOME").env_remove("HOME");
+        command.envs(self.home.iter().map(|dir| ("HOME", dir)));
+        if let Some(dir) = &self.working_dir {
+            command.current_dir(dir).env("PWD", dir);
+        }
         match &self.state_variable {
             Some(dir) => command.env("STATE_DIRECTORY", dir),
             None => command.env_remove("STATE_DIRECTORY"),
@@ -88,6 +104,88 @@ impl Instance {
 }
 
 #[test]
+fn quota_and_ban_persist_across_deployments() {
+    let temp = tempfile::tempdir().unwrap();
+    let (dir, current) = (temp.path(), temp.path().join("current"));
+    let instance = Instance {
+        working_dir: Some(current.clone()),
+        ..Instance::with_home(dir, "lb.yaml".into())
+    };
+    let state = in_home(dir, "current/lb.state");
+    deploy(dir, "1");
+    assert!(instance.cli("config show FILE").contains(state.to_str().unwrap()));
+    instance.use_and_stop(instance.start());
+
+    deploy(dir, "2");
+    fs::remove_dir_all(dir.join("1")).unwrap();
+    let node = instance.start();
+    assert_eq!(instance.remembered(), (true, true));
+    assert_eq!(fs::read_dir(&current).unwrap().count(), 1);
+
+    // `$PWD` no longer leads to the node's working directory.
+    deploy(dir, "3");
+    assert!(reload(instance.admin).status.success());
+    assert!(!instance.cli("status").to_lowercase().contains("restart"));
+    let output = instance.cli("upgrade");
+    // The new process is not a child of the test.
+    let status: serde_json::Value = serde_json::from_str(&instance.cli("status --json")).unwrap();
+    Command::new("kill").args(["-KILL", &status["pid"].to_string()]).status().unwrap();
+    assert!(status["pid"] != node.0.id() && !in_home(dir, "2").exists(), "{output}");
+}
+
+#[test]
+fn existing_directory_beside_the_configuration_is_used_and_its_loss_is_reported() {
+    let temp = tempfile::tempdir().unwrap();
+    let dir = temp.path();
+    let instance = Instance::with_home(dir, dir.join("current/lb.yaml"));
+    deploy(dir, "1");
+    // Without a home, the node behaves like 0.8.0.
+    let homeless = Instance { home: None, ..Instance::with_home(dir, instance.config.clone()) };
+    homeless.use_and_stop(homeless.start());
+    let node = instance.start();
+    assert_eq!(instance.remembered(), (true, true));
+    assert_eq!(fs::read_dir(dir.join("home")).unwrap().count(), 0);
+    stop(node);
+
+    end_trial_period(&dir.join("tmp"));
+    deploy(dir, "2");
+    let _node = instance.start();
+    let notice = in_home(dir, "current/lb.state/previous-state-lost");
+    assert!(instance.cli("status").contains(notice.to_str().unwrap()));
+}
+
+#[test]
+fn temporary_configuration_or_unusable_home_keeps_the_state_beside_the_configuration() {
+    let temp = tempfile::tempdir().unwrap();
+    let dir = temp.path();
+    fs::create_dir(dir.join("blocked")).unwrap();
+    // Root can write to a read-only directory, but not below a file.
+    fs::write(dir.join("blocked/.local"), "").unwrap();
+    for (config, home) in
+        [("tmp/lb.yaml", "home"), ("site/lb.yaml", "missing"), ("site/lb.yaml", "blocked")]
+    {
+        let instance =
+            Instance { home: Some(dir.join(home)), ..Instance::with_home(dir, dir.join(config)) };
+        write(&instance.config, QUOTA, "");
+        let (shown, state) = (instance.cli("config show FILE"), dir.join(config));
+        let expected = format!("state_dir: {}", state.with_extension("state").display());
+        assert!(shown.contains(&expected), "{home}: {shown}");
+    }
+}
+
+#[test]
+fn configured_directory_is_excluded_from_git_even_after_it_is_deleted() {
+    let dir = tempfile::tempdir().unwrap();
+    let (instance, state) = (Instance::new(dir.path().join("lb.yaml")), dir.path().join("state"));
+    write(&instance.config, QUOTA, "state_dir: state");
+    let _node = instance.start();
+    let is_excluded = || fs::read(state.join(".gitignore")).is_ok_and(|text| text == b"*\n");
+    assert!(is_excluded());
+    fs::rename(&state, dir.path().join("deleted")).unwrap();
+    assert!(becomes_true(TIMEOUT, is_excluded));
+}
+
+#[test]
 fn quota_and_ban_persist_beside_a_file_or_a_directory() {
     for (config, file, state) in
         [("lb.yaml", "lb.yaml", "lb.state"), ("conf.d", "conf.d/web.yaml", "conf.d.state")]
@@ -120,26 +218,20 @@ fn deployment_that_removes_the_directory_is_reported_until_the_notice_is_deleted
     let dir = tempfile::tempdir().unwrap();
     let (current, temp_dir) = (dir.path().join("current"), dir.path().join("tmp"));
     fs::create_dir(&temp_dir).unwrap();
-    let deploy = |release: &str| {
-        write(&dir.path().join(release).join("lb.yaml"), QUOTA, "");
-        let _ = fs::remove_file(&current);
-        std::os::unix::fs::symlink(release, &current).unwrap();
-    };
     let instance =
         Instance { temp_dir: Some(temp_dir.clone()), ..Instance::new(current.join("lb.yaml")) };
     let is_reported = || instance.cli("status").contains("lb.state/previous-state-lost");
     // On the first day, a user may delete a trial and start again.
     for release in ["trial", "1"] {
-        deploy(release);
+        deploy(dir.path(), release);
         stop(instance.start());
     }
-    let marker = fs::read_dir(&temp_dir).unwrap().next().unwrap().unwrap().path();
-    fs::File::open(marker).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+    end_trial_period(&temp_dir);
     let node = instance.start();
     assert!(!is_reported());
     stop(node);
 
-    deploy("2");
+    deploy(dir.path(), "2");
     stop(instance.start());
     let _node = instance.start();
     assert!(is_reported());
@@ -320,6 +412,24 @@ rules:
     );
     fs::create_dir_all(file.parent().unwrap()).unwrap();
     fs::write(file, text).unwrap();
+}
+
+/// Writes the directory `release` in `dir`, and points the link `current` at it.
+fn deploy(dir: &Path, release: &str) {
+    write(&dir.join(release).join("lb.yaml"), QUOTA, "");
+    let _ = fs::remove_file(dir.join("current"));
+    std::os::unix::fs::symlink(release, dir.join("current")).unwrap();
+}
+
+/// The counterpart of `path`, which is relative to `dir`, for [`Instance::with_home`].
+fn in_home(dir: &Path, path: &str) -> PathBuf {
+    dir.join("home/.local/state/tidegate").join(dir.strip_prefix("/").unwrap()).join(path)
+}
+
+/// Backdates the marker of the first use of a state directory.
+fn end_trial_period(temp_dir: &Path) {
+    let marker = fs::read_dir(temp_dir).unwrap().next().unwrap().unwrap().path();
+    fs::File::open(marker).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
 }
 
 fn stop(mut node: Node) {

@@ -2,9 +2,15 @@
 //!
 //! This module only computes paths. The node creates the directory when it starts.
 
-use std::ffi::OsStr;
-use std::path::{Path, PathBuf, absolute};
+mod home;
 
+use std::ffi::OsStr;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf, absolute};
+use std::{env, fs};
+
+pub use self::home::is_temporary;
+use self::home::{StateHome, logical_path};
 use crate::file::File;
 use crate::pipe::is_pipe;
 use crate::plan::Plan;
@@ -22,7 +28,19 @@ const UNNAMED_DIR: &str = "tidegate.state";
 
 /// The default directory of a node that this process starts with the configuration at `config`.
 pub fn default_for(config: &Path) -> PathBuf {
-    from_environment().unwrap_or_else(|| beside(config))
+    if let Some(dir) = from_environment() {
+        return dir;
+    }
+    let beside = beside(config);
+    // This was the only default up to 0.8.0, so an existing directory has the node's state.
+    if !beside.is_dir()
+        && let Some(home) = StateHome::from_environment()
+        && let Some(path) = logical_beside(config)
+        && (home.mirror(&path).is_dir() || home.accepts(&path))
+    {
+        return home.mirror(&path);
+    }
+    beside
 }
 
 /// The default directory of the node that runs `config` in another process. A command lacks the
@@ -31,15 +49,25 @@ pub fn default_of_service(config: &Path) -> PathBuf {
     if let Some(dir) = from_environment() {
         return dir;
     }
-    let (own, packaged) = (beside(config), Path::new(PACKAGE_STATE_DIR));
+    let (own, packaged) = (default_for(config), Path::new(PACKAGE_STATE_DIR));
     let is_packaged = absolute(config).is_ok_and(|path| path.starts_with(PACKAGE_CONFIG_DIR));
     // systemd creates the directory at the first start of the service.
-    if is_packaged && (packaged.exists() || !own.exists()) { packaged.to_owned() } else { own }
+    if is_packaged && (packaged.exists() || !own.exists()) {
+        return packaged.to_owned();
+    }
+    if own.exists() { own } else { in_home_of_another_user(config).unwrap_or(own) }
+}
+
+/// The path that identifies the configuration of the default directory `dir`. It stays the same if
+/// the default moves between the configuration's tree and the home directory.
+pub fn identity(dir: &Path) -> PathBuf {
+    let original = StateHome::from_environment().and_then(|home| home.original(dir));
+    original.unwrap_or_else(|| dir.to_owned())
 }
 
 /// The directory in `$STATE_DIRECTORY`.
 pub fn from_environment() -> Option<PathBuf> {
-    first_directory(&std::env::var_os(VARIABLE)?)
+    first_directory(&env::var_os(VARIABLE)?)
 }
 
 impl Plan {
@@ -63,6 +91,12 @@ impl Plan {
     /// the node that runs `config`.
     pub fn locate_service_state(&mut self, config: &Path) {
         self.replace_default_state_dir(Some(default_of_service(config)));
+    }
+
+    /// Replaces the default state directory with the default `dir` of the running node. The default
+    /// depends on links and directories that a deployment may have changed since the node started.
+    pub fn keep_default_state_dir(&mut self, dir: &Path) {
+        self.replace_default_state_dir(Some(dir.to_owned()));
     }
 
     /// Has no effect if the configuration sets `state_dir`.
@@ -103,15 +137,39 @@ pub(crate) fn is_none(value: &Path) -> bool {
 
 /// systemd separates the directories of a unit with colons.
 fn first_directory(list: &OsStr) -> Option<PathBuf> {
-    absolute(std::env::split_paths(list).next()?).ok()
+    absolute(env::split_paths(list).next()?).ok()
 }
 
 /// `lb.state` for `lb.yaml`, and `conf.d.state` for `conf.d`. Links are not resolved, because their
 /// targets change with each version of a configuration.
 fn beside(config: &Path) -> PathBuf {
-    let Some(path) = named_path(config) else {
-        return absolute(UNNAMED_DIR).unwrap_or_else(|_| UNNAMED_DIR.into());
-    };
+    match named_path(config) {
+        Some(path) => with_state_extension(&path),
+        None => absolute(UNNAMED_DIR).unwrap_or_else(|_| UNNAMED_DIR.into()),
+    }
+}
+
+/// Like [`beside`], but also keeps the links in the working directory. Returns `None` for a pipe.
+fn logical_beside(config: &Path) -> Option<PathBuf> {
+    named_path(config)?;
+    let pwd = env::var_os("PWD").map(PathBuf::from);
+    Some(with_state_extension(&logical_path(config, pwd.as_deref())?))
+}
+
+/// Finds the existing directory of a node that runs as another user, as a command under `sudo` must.
+/// Only users who control the configuration or this command count, because anyone can plant state in
+/// their own home.
+fn in_home_of_another_user(config: &Path) -> Option<PathBuf> {
+    let (path, passwd) = (logical_beside(config)?, fs::read_to_string("/etc/passwd").ok()?);
+    let owners = [config, path.parent()?].map(|file| Some(fs::metadata(file).ok()?.uid()));
+    let sudo_user = env::var("SUDO_UID").ok().and_then(|uid| uid.parse().ok());
+    // `check --as` switches the user, but not the environment.
+    let users = owners.into_iter().chain([sudo_user, Some(rustix::process::geteuid().as_raw())]);
+    let homes = users.flatten().filter_map(|uid| StateHome::of_user(uid, &passwd));
+    homes.map(|home| home.mirror(&path)).find(|dir| dir.is_dir())
+}
+
+fn with_state_extension(path: &Path) -> PathBuf {
     match path.extension().and_then(OsStr::to_str) {
         Some("yaml" | "yml") => path.with_extension("state"),
         _ => path.with_added_extension("state"),
@@ -131,8 +189,6 @@ fn named_path(config: &Path) -> Option<PathBuf> {
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
-
     use super::*;
     use crate::effective::{ShowOptions, show};
     use crate::{KeyPaths, OfflinePlan};
@@ -143,7 +199,7 @@ mod tests {
 
     #[test]
     fn directory_is_named_after_the_configuration() {
-        let working_dir = std::env::current_dir().unwrap();
+        let working_dir = env::current_dir().unwrap();
         for (config, expected) in [
             ("/nowhere/lb.yaml", "/nowhere/lb.state"),
             ("/nowhere/lb.eu.yml", "/nowhere/lb.eu.state"),

@@ -57,6 +57,9 @@ pub(super) async fn assemble(
     memory_source: Box<dyn MemorySource>,
     takeover: Option<&Takeover>,
 ) -> Result<(Node, Inputs), BootError> {
+    if let Some(dir) = takeover.and_then(Takeover::default_state_dir) {
+        plan.keep_default_state_dir(dir);
+    }
     let _reservation = default_dir::claim(&mut plan, takeover.and_then(Takeover::duplicate_lock))
         .await
         .map_err(BootError::NoStateDir)?;

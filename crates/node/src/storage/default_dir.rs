@@ -10,7 +10,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use tidegate_admin::problems::{Problem, ProblemCode};
-use tidegate_base::common::whole_file::{self, Access};
 use tidegate_cluster::state::StateDir;
 use tidegate_config::Plan;
 use tidegate_config::state_dir::{self, StateDirFailure};
@@ -18,7 +17,8 @@ use tidegate_limits::usage_ids::UsageIds;
 use tidegate_net::is_writable;
 use tokio::time::sleep;
 
-use super::registry::{GIT_IGNORE, NODE_STATE};
+use super::git_ignore::exclude_state;
+use super::registry::NODE_STATE;
 use super::state_file::create_dir;
 use super::vanished_dir;
 use crate::change::warnings::LimitSummary;
@@ -47,7 +47,13 @@ pub(crate) async fn claim(
     plan: &mut Plan,
     inherited_lock: Option<File>,
 ) -> Result<Option<Reservation>, String> {
-    let Some(dir) = plan.default_state_dir() else { return Ok(None) };
+    let Some(dir) = plan.default_state_dir() else {
+        if let Some(dir) = &plan.acme.state_dir {
+            // The stores report a directory that they cannot write.
+            let _ = create_dir(dir).and_then(|()| exclude_state(dir));
+        }
+        return Ok(None);
+    };
     match reserve(dir, inherited_lock, essential_state(plan).is_some()).await {
         Ok(reservation) => {
             tracing::info!(target: LOG_TARGET, path = %dir.display(), "state directory");
@@ -71,6 +77,9 @@ pub(crate) async fn claim(
 /// # Errors
 /// The node runs without its default directory, and the plan needs one.
 pub(crate) fn follow_boot(boot_plan: &Plan, plan: &mut Plan) -> Result<(), String> {
+    if let Some(dir) = boot_plan.default_state_dir() {
+        plan.keep_default_state_dir(dir);
+    }
     match boot_plan.state_dir_failure() {
         Some(failure) if plan.default_state_dir().is_some() => {
             let reason = format!("at startup, {}", failure.reason);
@@ -142,8 +151,8 @@ async fn reserve(
     }
     let directory = File::open(dir).map_err(|error| format!("cannot be opened: {error}"))?;
     // The volume that `$STATE_DIRECTORY` names may belong to root, and be writable for a group.
-    let is_beside_config = state_dir::from_environment().is_none();
-    if is_beside_config {
+    let is_named_after_config = state_dir::from_environment().is_none();
+    if is_named_after_config {
         check_owner(dir)?;
     }
     let mut retries = 0;
@@ -154,11 +163,9 @@ async fn reserve(
         retries += 1;
         sleep(LOCK_RETRY_DELAY).await;
     }
-    if is_new {
-        // The configuration may be in a repository, and the directory contains private keys.
-        let _ = whole_file::replace(&GIT_IGNORE.path(dir), b"*\n", Access::PRIVATE);
-    }
-    if is_beside_config && is_essential {
+    // The monitor of the directory repeats a write that fails.
+    let _ = exclude_state(dir);
+    if is_named_after_config && is_essential {
         // In an upgrade, the running process supplies the state.
         vanished_dir::record_use(dir, is_new && inherited_lock.is_none());
     }

@@ -3,6 +3,7 @@
 pub(crate) mod changes;
 pub(crate) mod default_dir;
 pub(crate) mod disk_writes;
+pub(crate) mod git_ignore;
 pub(crate) mod monitor;
 pub(crate) mod paths;
 pub mod registry;

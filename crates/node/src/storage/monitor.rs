@@ -15,6 +15,7 @@ use tidegate_admin::problems::{Problem, ProblemCode};
 use tidegate_base::common::time;
 
 use super::changes::{ChangeCursor, SCAN_INTERVAL, StateChanges};
+use super::git_ignore::exclude_state;
 use super::registry::{
     Damage, EXPIRED_OVERRIDES, Entry, ITEMS, LOSS_NOTICE, ROTATED_KEYS, classify,
 };
@@ -136,6 +137,8 @@ fn run(monitor: &Weak<StateMonitor>, ticks: Ticks) {
             }
             file.repair_if_lost();
         }
+        // A repair may have created the directory again. The stores report failed writes.
+        let _ = exclude_state(&monitor.dir);
         monitor.find_reported_files();
     }
 }

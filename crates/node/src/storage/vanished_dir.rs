@@ -1,6 +1,6 @@
-//! Notices that a deployment has removed the state directory beside a configuration.
+//! Notices that the default state directory of a configuration has been removed.
 //!
-//! The evidence must be outside the tree that the deployment replaces. It is an empty file in
+//! The evidence must be outside the tree that a deployment replaces. It is an empty file in
 //! `/var/tmp`, which persists across reboots and is writable for users without a home directory.
 
 use std::env;
@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use rustix::process::geteuid;
 use tidegate_base::common::whole_file::{self, Access};
 use tidegate_base::common::{stable_hash, time};
+use tidegate_config::state_dir;
 
 use super::registry::LOSS_NOTICE;
 
@@ -27,7 +28,7 @@ const TRIAL_PERIOD_S: i64 = 24 * 3600;
 /// Records that a node uses `dir`. If the directory `is_new` although its path has been in use for
 /// some time, this leaves a notice in it, which the node reports until the operator deletes it.
 pub(super) fn record_use(dir: &Path, is_new: bool) {
-    let Some(marker) = marker_path(dir) else { return };
+    let Some(marker) = marker_path(&state_dir::identity(dir)) else { return };
     // Any user can create a file of that name.
     let file = fs::symlink_metadata(&marker).ok().filter(|file| file.uid() == geteuid().as_raw());
     let Some(file) = file else {
@@ -50,10 +51,10 @@ pub(super) fn record_use(dir: &Path, is_new: bool) {
 
 /// Returns `None` for a temporary `dir`, such as that of a test, which is not meant to last.
 fn marker_path(dir: &Path) -> Option<PathBuf> {
-    let configured = env::var_os("TMPDIR").filter(|path| !path.is_empty()).map(PathBuf::from);
-    if dir.starts_with(configured.as_deref().unwrap_or(Path::new("/tmp"))) {
+    if state_dir::is_temporary(dir) {
         return None;
     }
+    let configured = env::var_os("TMPDIR").filter(|path| !path.is_empty()).map(PathBuf::from);
     let hash = stable_hash(0, dir.as_os_str().as_bytes());
     let name = format!("tidegate-{}-{hash:016x}.used", geteuid().as_raw());
     Some(configured.unwrap_or_else(|| MARKER_DIR.into()).join(name))

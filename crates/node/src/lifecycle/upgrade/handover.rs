@@ -243,6 +243,7 @@ impl Attempt<'_> {
             client: client.as_ref().map(|client| client.address),
             client_token: client.and_then(|client| client.token),
             admin_token: upgrader.admin_servers.generated_token.clone(),
+            default_state_dir: upgrader.node.config.boot_plan.default_state_dir().map(Into::into),
         };
         let lock = identity.and_then(|identity| identity.state_lock).map(OwnedFd::from);
         let descriptors = groups.into_iter().flat_map(|group| group.sockets).chain(lock).collect();

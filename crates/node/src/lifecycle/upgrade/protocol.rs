@@ -150,6 +150,9 @@ pub(super) struct Offer {
     /// The generated admin token. Both processes accept requests for a moment, so they share it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) admin_token: Option<GeneratedToken>,
+    /// The state directory, if the running configuration names none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) default_state_dir: Option<PathBuf>,
 }
 
 /// Some of the flows of one listening socket.

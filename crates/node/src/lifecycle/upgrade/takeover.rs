@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io;
 use std::os::fd::OwnedFd;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -43,6 +43,11 @@ impl Takeover {
     /// The admin token that the running process has generated, if any.
     pub(crate) fn admin_token(&self) -> Option<GeneratedToken> {
         self.offer.admin_token.clone()
+    }
+
+    /// The state directory of the running process, if that is a default directory.
+    pub(crate) fn default_state_dir(&self) -> Option<&Path> {
+        self.offer.default_state_dir.as_deref()
     }
 
     /// Receives the offer of the running process over `socket`.

@@ -330,12 +330,12 @@ pub const LOCK: Item = Item {
     backup: Backup::Omit,
 };
 
-/// Keeps a default directory out of the repository that contains the configuration.
+/// Keeps the other items out of any Git repository that contains the directory.
 pub const GIT_IGNORE: Item = Item {
     name: ".gitignore",
     contents: "the exclusion from Git",
     scope: Scope::Host,
-    repair: Repair::Never,
+    repair: Repair::Store,
     damage: Damage::Discard,
     backup: Backup::Omit,
 };
