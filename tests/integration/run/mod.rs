@@ -1,5 +1,6 @@
 //! A node as a process: system resources, startup and shutdown.
 
+mod emptied_lists;
 mod overdue_crl;
 mod saved_copies;
 mod state_dir;

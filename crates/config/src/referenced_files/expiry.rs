@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidegate_base::common::file::FileExpiry;
+use tidegate_base::common::time;
 use tidegate_net::tls::MaterialError;
 use tidegate_proxy::jwt_keys::KeyFile;
 use tidegate_proxy::plan::auth_plan::UserFile;
@@ -22,6 +23,15 @@ use crate::plan::Plan;
 pub(super) const GRACE: Duration = Duration::from_secs(60);
 
 impl Plan {
+    /// When the credentials of a file expire if it becomes unusable now.
+    pub(super) fn expiry_after(&self, grace: Duration) -> FileExpiry {
+        // Only an apply changes the files of shared rules, so a damaged copy revokes nothing.
+        match self.written.has_shared_rules() {
+            true => FileExpiry::NEVER,
+            false => FileExpiry(Some(time::now() + grace)),
+        }
+    }
+
     /// Whether the credentials of a file have expired or are about to expire.
     pub fn has_expiring_credentials(&self) -> bool {
         !self.expiring_credentials().is_empty()
@@ -110,7 +120,11 @@ pub(super) fn reload_jwt_keys(
 
 /// Sets the `current` expiry of a file, and returns the file's error. A further failure does not
 /// postpone the expiry.
-fn expire(current: &mut FileExpiry, expiry: FileExpiry, mut problem: Problem) -> MaterialError {
+pub(super) fn expire(
+    current: &mut FileExpiry,
+    expiry: FileExpiry,
+    mut problem: Problem,
+) -> MaterialError {
     *current = current.earlier(expiry);
     if current.has_passed() {
         problem.hint += "; requests that need this file get 503 until it is usable";
@@ -126,7 +140,6 @@ mod tests {
     use std::fs;
 
     use tidegate_base::auth::api_keys::KeyHash;
-    use tidegate_base::common::time;
 
     use super::*;
     use crate::bundle::{Bundle, Extraction, FileDir};

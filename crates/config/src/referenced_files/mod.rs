@@ -8,6 +8,7 @@ mod client_secret;
 pub mod credential_files;
 pub mod descriptions;
 pub mod discovery_token;
+mod emptied;
 mod expiry;
 mod jwt_keys;
 mod lockouts;

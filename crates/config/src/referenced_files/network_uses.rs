@@ -1,42 +1,76 @@
-//! Applies the new content of a network file to every setting that names its list.
+//! Visits every setting that names a network list, to apply the new content of the list's file.
 //!
 //! The tests in `tests/networks.rs` fail if the schema has such a setting that is missing here.
 
+use std::cell::Cell;
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use tidegate_http::route::ValueTest;
-use tidegate_limits::{NetworkList, NetworkSet};
+use tidegate_limits::{Access, NetworkList, NetworkSet};
 use tidegate_proxy::plan::http_plan::HttpPlan;
 
+use self::Effect::{Grants, MayRestrict};
 use crate::plan::rule_set::RuleSet;
+
+/// What a setting does to the clients that it lists.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Effect {
+    /// The setting gives them access or trust.
+    Grants,
+    /// The setting rejects them, or selects a route that may do so.
+    MayRestrict,
+}
 
 /// Puts `new` in the place of the list `old` throughout `rules`.
 pub(super) fn replace_list(rules: &mut RuleSet, old: &NetworkList, new: &Arc<NetworkList>) {
-    let replace = |set: &mut NetworkSet| set.replace_list(old, new);
-    replace(&mut rules.trusted_proxies);
+    visit_rules(rules, |set, _| set.replace_list(old, new));
+}
+
+/// Whether a client may gain access by leaving the file of `list`.
+pub(super) fn may_restrict(rules: &RuleSet, list: &NetworkList) -> bool {
+    let is_found = Cell::new(false);
+    visit_rules(&mut rules.clone(), |set, effect| {
+        if effect == MayRestrict && set.has_list(list) {
+            is_found.set(true);
+        }
+    });
+    is_found.get()
+}
+
+fn visit_rules(rules: &mut RuleSet, visit: impl Fn(&mut NetworkSet, Effect) + Copy) {
+    visit(&mut rules.trusted_proxies, Grants);
     for rule in rules.specs.iter_mut().map(Arc::make_mut) {
-        rule.access.sets_mut().into_iter().chain(&mut rule.proxy_from).for_each(replace);
-        replace(&mut rule.limit_clients.exempt);
+        visit_access(&mut rule.access, visit);
+        if let Some(senders) = &mut rule.proxy_from {
+            visit(senders, Grants);
+        }
+        visit(&mut rule.limit_clients.exempt, Grants);
         if let Some(http) = &mut rule.http {
-            update_http(http, replace);
+            visit_http(http, visit);
         }
     }
 }
 
-/// Applies `replace` to the network sets of an HTTP rule and its routes.
-fn update_http(http: &mut HttpPlan, replace: impl Fn(&mut NetworkSet) + Copy) {
-    replace(&mut http.trusted_proxies);
+fn visit_access(access: &mut Access, visit: impl Fn(&mut NetworkSet, Effect)) {
+    let [allow, deny] = access.sets_mut();
+    visit(allow, Grants);
+    visit(deny, MayRestrict);
+}
+
+/// Visits the network sets of an HTTP rule and its routes.
+fn visit_http(http: &mut HttpPlan, visit: impl Fn(&mut NetworkSet, Effect) + Copy) {
+    visit(&mut http.trusted_proxies, Grants);
     let of_routes = http.routes.iter_mut().flat_map(|route| &mut route.rate_limits);
     let shared = http.shared_limits.iter_mut().map(|limit| &mut limit.plan);
     for limit in http.rate_limits.iter_mut().chain(of_routes).chain(shared) {
-        replace(&mut limit.clients.exempt);
+        visit(&mut limit.clients.exempt, Grants);
     }
     for route in &mut http.routes {
-        route.access.sets_mut().into_iter().for_each(replace);
+        visit_access(&mut route.access, visit);
         for condition in &mut route.matches.conditions {
             if let ValueTest::Within(networks) = &mut condition.test {
-                replace(networks);
+                visit(networks, MayRestrict);
             }
         }
     }
@@ -44,13 +78,13 @@ fn update_http(http: &mut HttpPlan, replace: impl Fn(&mut NetworkSet) + Copy) {
     let (mut auths, mut headers, mut bans) = (HashMap::new(), HashMap::new(), HashMap::new());
     http.update_options(|options| {
         if let Some(auth) = &mut options.auth {
-            update_shared(auth, &mut auths, |auth| replace(&mut auth.exempt));
+            update_shared(auth, &mut auths, |auth| visit(&mut auth.exempt, Grants));
         }
         if let Some(header) = &mut options.client_ip_header {
-            update_shared(header, &mut headers, |header| replace(&mut header.from));
+            update_shared(header, &mut headers, |header| visit(&mut header.from, Grants));
         }
         for ban in &mut options.auto_bans {
-            update_shared(ban, &mut bans, |ban| replace(&mut ban.exemptions));
+            update_shared(ban, &mut bans, |ban| visit(&mut ban.exemptions, Grants));
         }
     });
 }

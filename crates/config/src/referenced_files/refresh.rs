@@ -12,7 +12,7 @@ use tidegate_net::tls::MaterialError;
 use super::expiry::GRACE;
 use super::material::{Material, update_material};
 use super::saved_copies::Originals;
-use super::{FileCache, file_error, network_uses, reload};
+use super::{FileCache, emptied, file_error, network_uses, reload};
 use crate::plan::Plan;
 use crate::plan::digest::with_files;
 use crate::watch::fingerprints::FileFingerprints;
@@ -34,13 +34,15 @@ pub enum FileKind {
     GeoIp,
 }
 
-/// A file that is unreadable or invalid.
+/// A file whose previous content stays in use.
 #[derive(Debug, PartialEq)]
 pub struct FileError {
     /// The group of the file.
     pub kind: FileKind,
     /// The cause, which names the file.
     pub error: MaterialError,
+    /// Whether the file is valid, but has been emptied in place.
+    pub is_emptied: bool,
 }
 
 /// The result of [`Plan::refresh_files`].
@@ -53,40 +55,51 @@ pub struct Refresh {
     pub errors: Vec<FileError>,
 }
 
+/// What a [`WriteMonitor`] knows about the files of an automatic refresh.
+#[derive(Default)]
+struct Writes {
+    incomplete: BTreeSet<PathBuf>,
+    in_place: BTreeSet<PathBuf>,
+}
+
 impl Plan {
     /// Reads the referenced files again. An unusable file keeps its previous content and does not
     /// hold back the others, which may contain revocations. Its credentials expire after a grace period.
     pub fn refresh_files(&self) -> Refresh {
-        self.refresh(&ALL_KINDS, GRACE, &BTreeSet::new())
+        self.refresh(&ALL_KINDS, GRACE, &Writes::default())
     }
 
     /// Like [`Plan::refresh_files`], but a file that is being written keeps its previous content, and
-    /// so do the other files of its certificate.
+    /// so do the other files of its certificate. So does a list that has been emptied in place.
     pub fn refresh_complete_files(&self, writes: &WriteMonitor) -> Refresh {
         let files = FileFingerprints::of(self.refreshed_files().into_keys());
-        let mut skipped = writes.incomplete(time::now(), &files);
+        let mut seen =
+            Writes { incomplete: writes.incomplete(time::now(), &files), ..Writes::default() };
         loop {
-            let refresh = self.refresh(&ALL_KINDS, GRACE, &skipped);
+            seen.in_place = writes.written_in_place();
+            let refresh = self.refresh(&ALL_KINDS, GRACE, &seen);
             // A writer may have started during the refresh.
             let incomplete = writes.incomplete(time::now(), &files);
-            if incomplete.is_subset(&skipped) {
+            if incomplete.is_subset(&seen.incomplete) && writes.written_in_place() == seen.in_place
+            {
                 return refresh;
             }
-            skipped.extend(incomplete);
+            seen.incomplete.extend(incomplete);
         }
     }
 
-    fn refresh(&self, kinds: &[FileKind], grace: Duration, skipped: &BTreeSet<PathBuf>) -> Refresh {
-        // Only an apply changes the files of shared rules, so a damaged copy revokes nothing.
-        let expiry = match self.written.has_shared_rules() {
-            true => FileExpiry::NEVER,
-            false => FileExpiry(Some(time::now() + grace)),
-        };
+    fn refresh(&self, kinds: &[FileKind], grace: Duration, writes: &Writes) -> Refresh {
+        let (expiry, originals) = (self.expiry_after(grace), Originals::of(self));
         let mut refresh = Refresh { plan: self.clone(), changed: Vec::new(), errors: Vec::new() };
         for &kind in kinds {
             let mut plan = refresh.plan.clone();
-            let errors = reload_kind(&mut plan, kind, &Originals::of(self), expiry, skipped);
-            refresh.errors.extend(errors.into_iter().map(|error| FileError { kind, error }));
+            let errors = reload_kind(&mut plan, kind, &originals, expiry, &writes.incomplete);
+            let errors =
+                errors.into_iter().map(|error| FileError { kind, error, is_emptied: false });
+            refresh.errors.extend(errors);
+            // The limits are unchanged, so their previous overrides fit.
+            let (emptied, _) = emptied::keep(&mut plan, self, &writes.in_place, expiry);
+            refresh.errors.extend(emptied);
             if plan != refresh.plan {
                 refresh.changed.push(kind);
             }
@@ -105,7 +118,7 @@ impl Plan {
     /// are slow to index and are shared with the running plan.
     pub fn reload_material(&self) -> (Plan, Vec<MaterialError>) {
         let kinds = [FileKind::Credentials, FileKind::Overrides, FileKind::Networks];
-        let Refresh { plan, errors, .. } = self.refresh(&kinds, Duration::ZERO, &BTreeSet::new());
+        let Refresh { plan, errors, .. } = self.refresh(&kinds, Duration::ZERO, &Writes::default());
         (plan, errors.into_iter().map(|file| file.error).collect())
     }
 }
@@ -153,7 +166,7 @@ fn reload_kind(
     errors
 }
 
-fn kind_of(material: &Material<'_>) -> FileKind {
+pub(super) fn kind_of(material: &Material<'_>) -> FileKind {
     match material {
         Material::Overrides(_) => FileKind::Overrides,
         Material::Networks(_) => FileKind::Networks,
@@ -162,7 +175,7 @@ fn kind_of(material: &Material<'_>) -> FileKind {
 }
 
 /// Visits the network lists, and passes each changed list on to the settings that name it.
-fn update_networks(plan: &mut Plan, mut visit: impl FnMut(Material<'_>)) {
+pub(super) fn update_networks(plan: &mut Plan, mut visit: impl FnMut(Material<'_>)) {
     for (index, old) in plan.rules.network_files.clone().into_iter().enumerate() {
         let mut list = Arc::clone(&old);
         visit(Material::Networks(&mut list));

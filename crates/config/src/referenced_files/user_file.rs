@@ -37,6 +37,12 @@ pub(crate) fn read(path: &Path) -> Result<UserFile, Vec<Problem>> {
     Ok(UserFile { path: path.to_owned(), users, expiry: FileExpiry::NEVER })
 }
 
+/// Whether the file at `path` has a line other than a comment, such as the line of a locked user.
+pub(super) fn has_entries(path: &Path) -> bool {
+    let text = open(path).and_then(|file| read_text(file, MAX_BYTES)).unwrap_or_default();
+    text.lines().any(|line| line.contains(':') && !line.trim_start().starts_with('#'))
+}
+
 /// Applies revocations from a file that has become invalid, and returns the remaining users.
 /// Returns `None` if the file is unreadable, or is not an htpasswd file.
 pub(super) fn without_revoked(current: &Users, path: &Path) -> Option<UserFile> {

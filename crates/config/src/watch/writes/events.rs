@@ -41,6 +41,8 @@ pub struct WriteEvents {
 #[derive(Debug, Default)]
 struct Activity {
     last_step: Option<(u64, Step)>,
+    /// The last step other than a close.
+    last_change: Option<(u64, Step)>,
     /// The number of opens without a close. The kernel merges equal events, so this is an estimate.
     opens: u32,
 }
@@ -114,6 +116,13 @@ impl WriteEvents {
         steps.max_by_key(|(number, _)| *number).map(|(_, step)| step)
     }
 
+    /// Whether the content of the file has arrived by a rename, or `None` if no event shows how it has
+    /// arrived. A writer may close its file after the rename.
+    pub(super) fn is_renamed(&self, sources: &[Source]) -> Option<bool> {
+        let steps = sources.iter().filter_map(|source| self.activity.get(source)?.last_change);
+        steps.max_by_key(|(number, _)| *number).map(|(_, step)| step == Step::Renamed)
+    }
+
     /// Whether a process seems to have the file open. The events do not show whether it may write.
     pub(super) fn is_open(&self, sources: &[Source]) -> bool {
         sources.iter().filter_map(|source| self.activity.get(source)).any(|file| file.opens > 0)
@@ -148,6 +157,9 @@ impl Activity {
         ] {
             if flags.contains(flag) {
                 self.last_step = Some((number, step));
+                if step != Step::Closed {
+                    self.last_change = self.last_step;
+                }
             }
         }
     }

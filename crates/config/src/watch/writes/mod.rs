@@ -57,6 +57,8 @@ struct TrackedFile {
     counts_opens: bool,
     /// The last version that was complete, or was loaded on request.
     accepted: Option<Version>,
+    /// Whether that version was written under the file's own name, and no reload has been requested since.
+    is_written_in_place: bool,
     /// The most recent version, and when it was first seen.
     latest: Option<(Version, Instant)>,
 }
@@ -103,6 +105,7 @@ impl WriteMonitor {
     pub fn accept_all(&self) {
         let state = &mut *self.state.lock();
         state.awaited.clear();
+        state.files.values_mut().for_each(|file| file.is_written_in_place = false);
         let versions = state.files.iter().map(|(path, file)| (path, file, Version::read(path)));
         let changed = versions.filter(|(_, file, version)| file.accepted != *version);
         let changed: Vec<_> = changed.map(|(path, _, version)| (path.clone(), version)).collect();
@@ -133,6 +136,14 @@ impl WriteMonitor {
             incomplete.insert(path.clone());
         }
         incomplete
+    }
+
+    /// The complete files that were written in place, rather than replaced by a rename or through a
+    /// link. Their writer may have failed.
+    pub fn written_in_place(&self) -> BTreeSet<PathBuf> {
+        let state = self.state.lock();
+        let files = state.files.iter().filter(|(_, file)| file.is_written_in_place);
+        files.map(|(path, _)| path.clone()).collect()
     }
 
     /// Reads the queued events. Returns whether an awaited file is now complete, and has not changed
@@ -226,6 +237,11 @@ impl State {
         let delay = evidence.delay();
         if delay.is_none() {
             file.accepted = Some(current);
+            // The events come first, because a new file can reuse the number of the previous inode.
+            file.is_written_in_place = match self.events.is_renamed(&file.sources) {
+                Some(is_renamed) => !is_renamed,
+                None => evidence.change == Change::InPlace,
+            };
             self.events.forget(&file.sources);
         }
         delay

@@ -170,6 +170,9 @@ impl Reloader {
         warnings: &[tidegate_config::ConfigError],
         path: &Path,
     ) -> ReloadOutcome {
+        if let Err(error) = self.files.keep_emptied_lists(&mut plan) {
+            return self.reject_reload(&error);
+        }
         if plan == *self.node.config.plan() {
             // An invalid file may have been reverted.
             if !self.reload_status.status().ok {

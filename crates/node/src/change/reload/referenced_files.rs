@@ -6,7 +6,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tidegate_base::common::events::EventKind;
 use tidegate_base::common::time;
-use tidegate_config::{FileError, FileFingerprints, FileKind, Refresh, WriteMonitor};
+use tidegate_config::{FileError, FileFingerprints, FileKind, Plan, Refresh, WriteMonitor};
 use tokio::task::spawn_blocking;
 
 use super::{LOG_TARGET, ReloadOutcome, Trigger, log_error_lines};
@@ -34,6 +34,7 @@ pub(crate) struct FileRefresher {
 pub(crate) struct Rejection {
     kind: FileKind,
     cause: String,
+    is_emptied: bool,
 }
 
 impl FileRefresher {
@@ -75,7 +76,7 @@ impl FileRefresher {
     /// One line for each rejected file, other than the key file.
     pub(crate) fn error(&self) -> Option<String> {
         let mut lines = Vec::new();
-        for Rejection { kind, cause } in self.rejections.lock().iter() {
+        for Rejection { kind, cause, .. } in self.rejections.lock().iter() {
             lines.push(match kind {
                 FileKind::Credentials => cause.clone(),
                 FileKind::Overrides | FileKind::Networks | FileKind::GeoIp => {
@@ -88,7 +89,32 @@ impl FileRefresher {
 
     /// Records that a reload has read all files successfully.
     pub(super) fn clear_errors(&self) {
-        self.rejections.lock().clear();
+        self.rejections.lock().retain(|rejection| rejection.is_emptied);
+    }
+
+    /// Keeps the running entries of each list in the reloaded `plan` that has been emptied in place,
+    /// and reports those lists.
+    ///
+    /// # Errors
+    /// The plan cannot use these entries.
+    pub(super) fn keep_emptied_lists(&self, plan: &mut Plan) -> Result<(), String> {
+        let errors = plan.keep_emptied_lists(&self.node.config.plan(), &self.writes)?;
+        let emptied = Vec::from_iter(errors.into_iter().map(Rejection::from));
+        log_rejections(&emptied);
+        let mut rejections = self.rejections.lock();
+        rejections.retain(|rejection| !rejection.is_emptied);
+        rejections.extend(emptied);
+        Ok(())
+    }
+
+    /// Checks that a new process, which loads the files as they are, would not load an emptied list.
+    ///
+    /// # Errors
+    /// The running plan has the previous entries of such a list.
+    pub(crate) fn check_no_emptied_list(&self) -> Result<(), String> {
+        let rejections = self.rejections.lock();
+        let emptied = rejections.iter().find(|rejection| rejection.is_emptied);
+        emptied.map_or(Ok(()), |rejection| Err(rejection.cause.clone()))
     }
 
     /// Refreshes the files other than the key file. The caller must hold `reload_lock`.
@@ -111,12 +137,16 @@ impl FileRefresher {
             }
             match self.activator.apply_plan(plan).await {
                 Ok(()) => changed.iter().for_each(|kind| self.report_change(*kind)),
-                Err(error) => rejections.push(Rejection { kind, cause: error.to_string() }),
+                Err(error) => {
+                    rejections.push(Rejection {
+                        kind,
+                        cause: error.to_string(),
+                        is_emptied: false,
+                    });
+                }
             }
         }
-        for Rejection { kind, cause } in &rejections {
-            log_error_lines(&format!("keeping the previous {}", label(*kind)), cause);
-        }
+        log_rejections(&rejections);
         let is_rejected = !rejections.is_empty();
         let previous = std::mem::replace(&mut *self.rejections.lock(), rejections);
         if is_rejected {
@@ -151,7 +181,13 @@ impl FileRefresher {
 
 impl From<FileError> for Rejection {
     fn from(file: FileError) -> Self {
-        Rejection { kind: file.kind, cause: file.error.to_string() }
+        Rejection { kind: file.kind, cause: file.error.to_string(), is_emptied: file.is_emptied }
+    }
+}
+
+fn log_rejections(rejections: &[Rejection]) {
+    for Rejection { kind, cause, .. } in rejections {
+        log_error_lines(&format!("keeping the previous {}", label(*kind)), cause);
     }
 }
 

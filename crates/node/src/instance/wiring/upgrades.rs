@@ -109,6 +109,7 @@ impl Upgrades {
             delegate: core.delegate.clone(),
             reload_lock: core.reload_lock.clone(),
             reload_status: core.reload_status.clone(),
+            files: changes.files.clone(),
             limiters: core.rule_deps.limiters.clone(),
             tickets: core.rule_deps.tickets.clone(),
             state_owner: stores.state_owner.clone(),

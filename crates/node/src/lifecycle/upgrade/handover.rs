@@ -42,6 +42,7 @@ use super::successor::{membership, wait_for_first_peer};
 use crate::admin::servers::AdminServers;
 use crate::change::carryover::{export_adaptive_limits, export_backends};
 use crate::change::moved_pools::PoolLayout;
+use crate::change::reload::FileRefresher;
 use crate::change::reload_status::ReloadStatus;
 use crate::change::route_table::RouteTable;
 use crate::change::warnings::{running_limits, unreported_limit_warnings};
@@ -72,6 +73,7 @@ pub(crate) struct Upgrader {
     pub(crate) delegate: Arc<TokenDelegate>,
     pub(crate) reload_lock: Arc<ReloadLock>,
     pub(crate) reload_status: Arc<ReloadStatus>,
+    pub(crate) files: Arc<FileRefresher>,
     pub(crate) limiters: Arc<LimiterRegistry>,
     pub(crate) tickets: Arc<TicketKeys>,
     pub(crate) state_owner: Option<Arc<StateOwner>>,
@@ -155,6 +157,7 @@ impl Upgrader {
         stop: impl Future<Output = ()>,
     ) -> Result<(Upgraded, Arc<Link>, Requests), String> {
         let _no_config_changes = self.gate.block_config_changes()?;
+        self.files.check_no_emptied_list()?;
         self.services.check_upgrade(UpgradeCheck::Launch).await?;
         tracing::info!(target: LOG_TARGET, binary = %binary.display(), "upgrade: starting the new process");
         let (process, link, requests) = NewProcess::start(binary)
