@@ -607,7 +607,7 @@ paths:
         - {name: force, in: query, description: Proceed without nodes that cannot take part., schema: {type: boolean}}
         - {name: revision, in: query, description: The revision to restore. Defaults to the previous one., schema: {type: integer}}
         - {name: keep_files, in: query, description: 'Keep the current contents of all referenced files, not only of credential files.', schema: {type: boolean}}
-        - {name: restore_files, in: query, description: 'Also restore passwords, keys, client CAs and revocation lists. Excludes `keep_files`, and requires `revision` if the current revision is a rollback.', schema: {type: boolean}}
+        - {name: restore_files, in: query, description: 'Also restore credentials, network files, overrides files and secret variables, and proceed even if rejected clients regain access. Excludes `keep_files`, and requires `revision` if the current revision is a rollback.', schema: {type: boolean}}
       responses:
         '200':
           description: The change was committed, was a valid dry run, or changed nothing.

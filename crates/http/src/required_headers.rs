@@ -35,6 +35,11 @@ impl RequiredHeader {
         copies.map(|field| self.accepts(field.value)).reduce(|a, b| a & b).unwrap_or(false)
     }
 
+    /// Whether every request that satisfies this header also satisfies `required`.
+    pub fn implies(&self, required: &RequiredHeader) -> bool {
+        self.name == required.name && self.hashes.iter().all(|hash| required.hashes.contains(hash))
+    }
+
     /// Whether `value` is one of the secrets. All of them are compared, so that the time does not
     /// reveal which one matched.
     fn accepts(&self, value: &[u8]) -> bool {

@@ -139,6 +139,30 @@ fn failed_apply_and_rejected_rollback_name_the_keys_file() {
     assert_statuses(&site, [401, 200]);
 }
 
+#[test]
+#[ignore = "needs root"]
+fn rollback_keeps_a_suspension_in_a_file_and_fails_for_one_in_the_rules() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let site = Site::start(1);
+    let node = &site.nodes[0];
+    let apply = |port, inline: &str, in_file: &str| {
+        let limit =
+            format!("key: user, limit: 99, window: 1m, overrides_file: plans.txt, {inline}");
+        site.write("api.yaml", &rules(port, &format!("{AUTH}    rate_limit: {{ {limit} }}\n")));
+        site.write("plans.txt", in_file);
+        node.run("apply api.yaml").expect(true, &[]);
+    };
+    write_keys(&site, &["acme", "globex"]);
+    apply(81, "", "acme 50\n");
+    apply(82, "overrides: { globex: { limit: 0 } }", "acme 0\n");
+    let command = "config rollback 1 --restore-files";
+    let expected = ["keeps the current plans.txt", "api.yaml:7 in the current revision", command];
+    node.run("config rollback").expect(false, &expected);
+    assert_statuses(&site, [429, 429]);
+    node.run(command).expect(true, &[]);
+    assert_statuses(&site, [200, 200]);
+}
+
 /// Writes a keys file in which each user's key equals the user's name.
 fn write_keys(site: &Site, users: &[&str]) {
     let rows = users.iter().map(|user| format!("{user},{}", KeyHash::of(user.as_bytes())));

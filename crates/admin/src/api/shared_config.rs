@@ -39,7 +39,7 @@ pub struct ChangeOptions {
     pub force: bool,
     /// In a rollback, keep the current contents of all referenced files, not only of credential files.
     pub keep_files: bool,
-    /// In a rollback, restore the credential files too.
+    /// In a rollback, restore all files and variables, even if rejected clients regain access.
     pub restore_files: bool,
 }
 

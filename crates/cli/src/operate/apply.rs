@@ -39,8 +39,9 @@ pub(crate) struct RollbackArgs {
     /// Restore only the rules, and also keep the current certificates and all other files
     #[arg(long)]
     keep_files: bool,
-    /// Restore the earlier passwords, keys, client CAs and revocation lists too, which a rollback
-    /// otherwise keeps. After another rollback, it requires a revision number
+    /// Also restore the earlier credentials, network files, overrides files and secret variables,
+    /// and proceed even if rejected clients regain access. After another rollback, it
+    /// requires a revision number
     #[arg(long, conflicts_with = "keep_files")]
     restore_files: bool,
     #[command(flatten)]

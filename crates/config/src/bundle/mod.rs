@@ -11,6 +11,8 @@ mod compose;
 mod export;
 mod extract;
 mod rollback;
+mod secret_variables;
+mod setting_lines;
 pub(crate) mod shared_rules;
 #[cfg(test)]
 mod tests;
@@ -23,6 +25,7 @@ pub use export::EXPORT_MANIFEST;
 pub use extract::{Extraction, FileDir};
 pub use rollback::{KeptFiles, Rollback, RollbackError};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+pub use setting_lines::{SettingLines, WrittenRules};
 use tidegate_cluster::replication::message::MAX_PAYLOAD_BYTES;
 
 use crate::syntax::documents::FileTexts;

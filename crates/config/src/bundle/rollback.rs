@@ -1,5 +1,5 @@
-//! Combines the rules of an earlier revision with the files of newer ones, so that a rollback
-//! neither restores a revoked credential nor removes a new one.
+//! Combines the rules of an earlier revision with the files and secret variables of newer ones, so
+//! that a rollback neither restores revoked access nor removes a new credential.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -11,7 +11,8 @@ use crate::schema::walk::for_each_text;
 /// The files whose newest contents a rollback keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeptFiles {
-    /// Password files, keys files, JWT key files, client CAs and revocation lists.
+    /// Password files, keys files, JWT key files, client CAs, revocation lists, network files and
+    /// overrides files.
     Credentials,
     /// The credential files, and every other file that the current revision has.
     All,
@@ -23,7 +24,9 @@ pub struct Rollback {
     credentials: CredentialPaths,
     /// The files whose newest version has not been found yet.
     pending: BTreeSet<PathBuf>,
-    /// The files whose newest version differs from the restored revision's.
+    /// The secret variables whose newest value has not been found yet.
+    pending_variables: BTreeSet<String>,
+    /// The files and variables whose newest version differs from the restored revision's.
     kept: BTreeSet<String>,
 }
 
@@ -46,16 +49,17 @@ impl Rollback {
             KeptFiles::Credentials => credentials.roles.keys().cloned().collect(),
             KeptFiles::All => bundle.files().into_keys().map(Path::to_owned).collect(),
         };
-        Rollback { bundle, credentials, pending, kept: BTreeSet::new() }
+        let pending_variables = bundle.secret_variables();
+        Rollback { bundle, credentials, pending, pending_variables, kept: BTreeSet::new() }
     }
 
     /// Whether further revisions cannot change the result.
     pub fn is_complete(&self) -> bool {
-        self.pending.is_empty()
+        self.pending.is_empty() && self.pending_variables.is_empty()
     }
 
-    /// Takes the pending files from `newer`. Call it for each revision after the restored one, newest
-    /// first, because a file may have had revocations before its rule was removed.
+    /// Takes the pending files and variables from `newer`. Call it for each revision after the restored
+    /// one, newest first, because a file may have had revocations before its rule was removed.
     ///
     /// # Errors
     ///
@@ -76,12 +80,32 @@ impl Rollback {
             }
         }
         self.replace(&newest);
+        self.keep_variables_of(newer);
         Ok(())
     }
 
-    /// Returns the bundle, and the paths of the files that were not restored.
+    /// Returns the bundle, and the names of the variables and files that were not restored.
     pub fn finish(self) -> (Bundle, Vec<String>) {
         (self.bundle, Vec::from_iter(self.kept))
+    }
+
+    /// Takes the pending variables that `newer` uses. An unset variable stays unset, because a secret
+    /// that is written as `${PREVIOUS_SECRET:-}` is revoked in that way.
+    fn keep_variables_of(&mut self, newer: &Bundle) {
+        if self.pending_variables.is_empty() {
+            return;
+        }
+        for name in newer.used_variables() {
+            let value = newer.variables.get(&name);
+            if !self.pending_variables.remove(&name) || self.bundle.variables.get(&name) == value {
+                continue;
+            }
+            self.kept.insert(format!("${{{name}}}"));
+            match value {
+                Some(value) => self.bundle.variables.insert(name, value.clone()),
+                None => self.bundle.variables.remove(&name),
+            };
+        }
     }
 
     /// Finds the new name of the credential file at `path`, which the newer revision lacks. A new file
@@ -94,6 +118,10 @@ impl Rollback {
         credentials: &'a CredentialPaths,
     ) -> Result<Option<&'a Path>, RollbackError> {
         let Some(role) = self.credentials.roles.get(path) else { return Ok(None) };
+        // The node compares the clients that the two revisions admit, whatever lists they use.
+        if *role == Role::ClientList {
+            return Ok(None);
+        }
         let (own_files, mut replacement) = (self.bundle.files(), None);
         for (other, other_role) in &credentials.roles {
             if other_role != role || self.credentials.roles.contains_key(other) {
@@ -149,6 +177,8 @@ enum Role {
     JwtKeys,
     ClientCa,
     Revocations,
+    /// A network file or an overrides file.
+    ClientList,
 }
 
 /// The credential files that the rules of a bundle use.
@@ -177,6 +207,7 @@ impl CredentialPaths {
                 [.., "jwt", "jwks_file" | "secret_file"] => Role::JwtKeys,
                 [.., "tls", "client_ca"] => Role::ClientCa,
                 [.., "tls", "client_crl"] => Role::Revocations,
+                ["networks", .., "file"] | [.., "overrides_file"] => Role::ClientList,
                 _ => return,
             };
             let path = plain_path(value.text).to_owned();
@@ -240,6 +271,43 @@ mod tests {
             assert_eq!(contents, if is_restored { b"old" } else { b"new" }, "{path:?}");
         }
         assert!(roll_back(&old, &new, KeptFiles::All).unwrap().0 == new[0]);
+    }
+
+    #[test]
+    fn keeps_network_files_and_overrides_files() {
+        let with_lists = |networks: &str, contents| {
+            let settings = "rate_limit: { requests_per_second: 1, overrides_file: plans }";
+            let mut bundle = bundle(settings, &format!("{networks} plans"), contents);
+            bundle.texts[0].1 += &format!("\nnetworks: {{ {networks}: {{ file: {networks} }} }}");
+            bundle
+        };
+        let kept =
+            |newer| roll_back(&with_lists("office", "old"), &[newer], KeptFiles::Credentials);
+        assert_eq!(kept(with_lists("office", "new")).unwrap().1, ["office", "plans"]);
+        assert_eq!(kept(with_lists("unrelated", "new")).unwrap().1, ["plans"]);
+    }
+
+    #[test]
+    fn keeps_secret_variables_and_restores_the_others() {
+        let settings = "require: { headers: { X-Cdn: ['${CDN}', '${PREVIOUS:-none}'] } }, \
+            request_headers: { set: { X-Token: '${BACKEND_TOKEN}' } }, backends: ['${COMMIT}:80'], \
+            auth: { basic: '${PASSWORDS}' }";
+        let with_variables = |names: &str, version: u8| {
+            let value = format!("{version}f86d081884c7d659a2feaa0");
+            let mut bundle = bundle(settings, "users", "");
+            bundle.variables = names.split(' ').map(|name| (name.into(), value.clone())).collect();
+            bundle.variables.insert("PASSWORDS".into(), "users".into());
+            bundle
+        };
+        let old = with_variables("CDN PREVIOUS BACKEND_TOKEN COMMIT", 1);
+        let mut newer =
+            [bundle("backends: ['b:1']", "", ""), with_variables("CDN BACKEND_TOKEN COMMIT", 2)];
+        newer[1].variables.insert("PASSWORDS".into(), "./users".into());
+        let (combined, kept) = roll_back(&old, &newer, KeptFiles::Credentials).unwrap();
+        assert_eq!(kept, ["${BACKEND_TOKEN}", "${CDN}", "${PREVIOUS}"]);
+        assert_eq!(combined.variables["CDN"], newer[1].variables["CDN"]);
+        assert_eq!(combined.variables["COMMIT"], old.variables["COMMIT"]);
+        assert!(!combined.variables.contains_key("PREVIOUS"));
     }
 
     #[test]

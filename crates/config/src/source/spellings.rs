@@ -25,6 +25,11 @@ pub(crate) fn is_secret_variable(name: &str) -> bool {
     names_secret_or_key(name) && !LOCATION_SUFFIXES.iter().any(|suffix| upper.ends_with(suffix))
 }
 
+/// Like [`is_secret_variable`], but excludes a name that describes a setting, such as `AUTH_SERVICE`.
+pub(crate) fn names_credential(name: &str) -> bool {
+    is_secret_variable(name) && !is_setting(name)
+}
+
 /// The forms of `value` as a host, path, regular expression, rewrite or template. Callers must also
 /// ignore case and percent-encoding.
 pub(crate) fn spellings(value: &str) -> Vec<String> {
@@ -45,7 +50,7 @@ pub(crate) fn spellings(value: &str) -> Vec<String> {
 /// suggests a secret. They include the forms in generated `route_names`.
 pub(crate) fn secret_spellings(name: &str, value: &str, route_names: &[&str]) -> Vec<String> {
     let value = value.trim().trim_matches('/');
-    let is_secret = is_secret_variable(name) && !is_setting(name) || looks_secret(value);
+    let is_secret = names_credential(name) || looks_secret(value);
     let tokens = value.split(['/', '?', '&', '=', ':', '.']).filter(|part| looks_secret(part));
     let mut forms = Vec::new();
     for secret in tokens.chain(is_secret.then_some(value)) {

@@ -24,6 +24,7 @@ use super::peers::MAX_CONCURRENT_REQUESTS;
 use super::proposer::{Poll, Proposal};
 use super::removal::check_removals;
 use super::report::{self, Differences, Recorder};
+use super::restored_access::check_access;
 use crate::services::readiness::FirstChange;
 
 const LOG_TARGET: &str = "tidegate::node::shared_config::apply";
@@ -106,9 +107,18 @@ impl Replicator {
             options.allow_removal || is_unchanged || undoes_last_apply(history.as_ref(), restores);
         let comparison = run_blocking(move || {
             let removal = if may_remove { None } else { check_removals(&base, &plan).err() };
-            Ok((Differences::between(&base, &plan), removal))
+            let allow_removal = options.allow_removal || removal.is_some();
+            let access = match restores {
+                Some(revision) if !options.restore_files => {
+                    let options = ChangeOptions { allow_removal, ..options };
+                    check_access(&base, &plan, revision, options).err()
+                }
+                _ => None,
+            };
+            let objection = access.into_iter().chain(removal).reduce(join_errors);
+            Ok((Differences::between(&base, &plan), objection))
         });
-        let (changes, removal_error) = comparison.await.map_err(CommandError::Conflict)?;
+        let (changes, objection) = comparison.await.map_err(CommandError::Conflict)?;
         let files = Box::pin(self.compare_files(&staged, history.as_ref(), restores)).await;
         let files = files.map_err(CommandError::Conflict)?;
         recorder.add_warnings(local, Vec::from_iter(kept_notice));
@@ -133,8 +143,8 @@ impl Replicator {
         let proposal = History::extend(history.as_ref(), revision);
         let revision = proposal.head().clone();
         // Repeating an apply only checks that all nodes are reachable and accept the bundle.
-        // A rejected removal is validated too, so that one report has all objections.
-        let dry_run = options.dry_run || is_unchanged || removal_error.is_some();
+        // A change with an objection is validated too, so that one report has all objections.
+        let dry_run = options.dry_run || is_unchanged || objection.is_some();
         let ChangeOptions { allow_missing, force, .. } = options;
         let mode = Mode { dry_run, allow_missing, force, starts_cluster };
         let may_impose = force || starts_cluster;
@@ -165,10 +175,7 @@ impl Replicator {
         let mut report = recorder.finish(&coordinator, result, &members, &survey.absent_voters());
         (report.changes, report.sites) = (changes.settings, changes.sites);
         report.files = [changes.files, files.differences].concat();
-        if let Some(error) = removal_error {
-            let others = report.error.map(|other| format!("; in addition, {other}"));
-            report.error = Some(error + &others.unwrap_or_default());
-        }
+        report.error = objection.into_iter().chain(report.error).reduce(join_errors);
         report.parent = head.map(|head| head.number);
         match &report.error {
             Some(error) => {
@@ -354,6 +361,10 @@ impl Replicator {
 async fn normalize(bundle: Bytes) -> Result<Bytes, CommandError> {
     let encode = move || Bundle::parse(&bundle).and_then(|b| b.encode()).map_err(|e| e.to_string());
     run_blocking(encode).await.map(Bytes::from).map_err(CommandError::Invalid)
+}
+
+fn join_errors(first: String, second: String) -> String {
+    [first, second].join("; in addition, ")
 }
 
 /// The files that a rollback keeps, or `None` if it restores all of them.

@@ -21,8 +21,8 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Replicator {
     /// Returns the bundle in `payload`, which belongs to `target`, with the newest version of the `kept`
-    /// files. The second value is a notice that names the files that it has not restored.
-    /// Fails if these files are the only difference from the current revision.
+    /// files and of the secret variables. The second value is a notice that names the ones that it has
+    /// not restored. Fails if they are the only difference from the current revision.
     pub(super) async fn keep_files(
         &self,
         payload: Bytes,

@@ -25,6 +25,7 @@ mod repair;
 mod report;
 mod request_scope;
 mod resignation;
+mod restored_access;
 mod services;
 mod startup;
 mod state;
