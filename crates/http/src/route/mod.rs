@@ -42,7 +42,9 @@ use name_map::NameMap;
 pub use pattern::{MatchError, MatchPlan, PathPattern, PathRegex, header, method};
 use rank::HostRank;
 use table::{Conditions, Matchers, PathTable};
-pub use unreachable::{Bypass, Exceptions, Unreachable, bypasses, takeovers, unreachable};
+pub use unreachable::{
+    Bypass, Exceptions, Unreachable, bypasses, shared_requests, takeovers, unreachable,
+};
 
 use crate::message::RequestHead;
 use crate::uri::path::{PathMatching, to_comparable};

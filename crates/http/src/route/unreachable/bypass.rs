@@ -230,10 +230,14 @@ impl Analysis<'_> {
 
 /// Routes by host and by the stem of their paths. Two routes can match the same path only if one stem
 /// starts with the other.
-struct StemIndex<'p>(HashMap<Option<HostPattern>, BTreeMap<&'p str, BTreeSet<usize>>>);
+pub(super) struct StemIndex<'p>(HashMap<Option<HostPattern>, BTreeMap<&'p str, BTreeSet<usize>>>);
 
 impl<'p> StemIndex<'p> {
-    fn new(plans: &[MatchPlan], stems: &'p [String], is_included: impl Fn(usize) -> bool) -> Self {
+    pub(super) fn new(
+        plans: &[MatchPlan],
+        stems: &'p [String],
+        is_included: impl Fn(usize) -> bool,
+    ) -> Self {
         let mut index = StemIndex(HashMap::new());
         for route in (0..plans.len()).filter(|route| is_included(*route)) {
             let by_stem = index.0.entry(plans[route].host.clone()).or_default();
@@ -243,7 +247,7 @@ impl<'p> StemIndex<'p> {
     }
 
     /// The routes of `host` whose stem is a prefix of `path`.
-    fn above<'a>(
+    pub(super) fn above<'a>(
         &'a self,
         host: &Option<HostPattern>,
         path: &'a str,
@@ -254,7 +258,11 @@ impl<'p> StemIndex<'p> {
     }
 
     /// The routes of `host` whose stem extends `stem`.
-    fn below(&self, host: &Option<HostPattern>, stem: &'p str) -> impl Iterator<Item = usize> {
+    pub(super) fn below(
+        &self,
+        host: &Option<HostPattern>,
+        stem: &'p str,
+    ) -> impl Iterator<Item = usize> {
         // In sorted order, the extensions of a stem directly follow it.
         let following = self.0.get(host).into_iter().flat_map(move |by_stem| by_stem.range(stem..));
         following
@@ -281,13 +289,13 @@ fn is_other_site(plan: &MatchPlan, other: &MatchPlan) -> bool {
 }
 
 /// Whether the route `first` gets the requests that `second` also matches.
-fn precedes(plans: &[MatchPlan], first: usize, second: usize) -> bool {
+pub(super) fn precedes(plans: &[MatchPlan], first: usize, second: usize) -> bool {
     let rank = |index| (Rank::new(index, &plans[index]), Reverse(index));
     rank(first) > rank(second)
 }
 
 /// The methods, headers and queries of the requests that two overlapping routes both match.
-fn shared_conditions(one: &MatchPlan, other: &MatchPlan) -> MatchPlan {
+pub(super) fn shared_conditions(one: &MatchPlan, other: &MatchPlan) -> MatchPlan {
     let mut methods = [&one.methods[..], &other.methods[..]].concat();
     methods.retain(|method| {
         [one, other].iter().all(|plan| plan.methods.is_empty() || plan.methods.contains(method))
@@ -308,7 +316,7 @@ fn matches_arbitrary_page(pattern: &PathPattern, prefix: &str) -> bool {
         .any(|page| ["", "/"].iter().any(|end| matches(pattern, &format!("{prefix}/{page}{end}"))))
 }
 
-fn matches(pattern: &PathPattern, path: &str) -> bool {
+pub(super) fn matches(pattern: &PathPattern, path: &str) -> bool {
     match pattern {
         PathPattern::Any => true,
         PathPattern::Exact(exact) => exact == path,

@@ -3,12 +3,14 @@
 mod bypass;
 mod path_search;
 mod shadowed;
+mod shared_requests;
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
 pub use bypass::{Bypass, Exceptions, bypasses, takeovers};
 use path_search::PathSearch;
+pub use shared_requests::shared_requests;
 
 use super::{Condition, MatchPlan, PathPattern, PathRegex};
 use crate::uri::path::PathMatching;

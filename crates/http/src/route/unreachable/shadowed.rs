@@ -15,7 +15,7 @@ use crate::route::{Condition, HostPattern, MatchPlan, PathPattern};
 const MAX_COMPARISONS: usize = 4_000_000;
 
 /// The host, path, methods, headers and other conditions of a match.
-type MatchKey<'p> = (
+pub(super) type MatchKey<'p> = (
     &'p Option<HostPattern>,
     (&'p str, &'p str),
     &'p [String],
@@ -145,7 +145,7 @@ fn covering_keys(path: &PathPattern) -> impl Iterator<Item = Option<&str>> {
 }
 
 /// The key that `plan` would have if it were declared for `host`.
-fn match_key<'p>(host: &'p Option<HostPattern>, plan: &'p MatchPlan) -> MatchKey<'p> {
+pub(super) fn match_key<'p>(host: &'p Option<HostPattern>, plan: &'p MatchPlan) -> MatchKey<'p> {
     (
         host,
         plan.path.modifier_and_text(),
