@@ -62,7 +62,11 @@ pub(super) async fn join_queries(
     };
     let second = if is_container && matches!(first, DnsAnswer::Addresses { .. }) {
         timeout(SECOND_FAMILY_TIMEOUT, remaining).await.unwrap_or_else(|_| {
-            DnsAnswer::Failed(QueryFailure { message: "no response".to_owned(), code: None })
+            DnsAnswer::Failed(QueryFailure {
+                message: "no response".to_owned(),
+                code: None,
+                is_docker_down: false,
+            })
         })
     } else {
         remaining.await
@@ -127,7 +131,7 @@ mod tests {
     }
 
     fn timeout() -> QueryFailure {
-        QueryFailure { message: "timed out".to_owned(), code: None }
+        QueryFailure { message: "timed out".to_owned(), code: None, is_docker_down: false }
     }
 
     fn failed_answer() -> DnsAnswer {

@@ -1,5 +1,6 @@
 //! The DNS client for one name server.
 
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,7 +15,7 @@ use hickory_resolver::proto::op::ResponseCode;
 use hickory_resolver::proto::rr::{Name, RecordType};
 use parking_lot::Mutex;
 
-use super::connected_socket::ConnectedProvider;
+use super::connected_socket::{ConnectedProvider, PortState};
 use super::settings::Settings;
 use super::{MAX_NEGATIVE_TTL, MAX_POSITIVE_TTL};
 
@@ -59,6 +60,9 @@ impl DnsClient {
             let plain = build_resolver(self.server, settings, false, Edns::Off)?;
             return Box::pin(plain.resolver.lookup(name.clone(), record_type)).await;
         }
+        if matches!(result, Err(NetError::NoConnections)) && pooled.port.is_closed() {
+            return Err(NetError::Io(Arc::new(io::ErrorKind::ConnectionRefused.into())));
+        }
         if matches!(result, Err(NetError::Timeout)) && pooled.has_used_tcp.load(Ordering::Relaxed) {
             let mut current = self.current.lock();
             // A concurrent query may have replaced the resolver already.
@@ -75,6 +79,7 @@ impl DnsClient {
 struct PooledResolver {
     resolver: hickory_resolver::Resolver<ConnectedProvider>,
     has_used_tcp: Arc<AtomicBool>,
+    port: Arc<PortState>,
 }
 
 /// Whether queries use EDNS. Without it, Consul returns three random addresses of a service, and does
@@ -101,10 +106,12 @@ fn build_resolver(
     let config = NameServerConfig::new(server.ip(), true, connections.collect());
     let config = ResolverConfig::from_parts(None, Vec::new(), vec![config]);
     let has_used_tcp = Arc::new(AtomicBool::new(false));
+    let port = Arc::default();
     let provider = ConnectedProvider {
         server,
         tokio: TokioRuntimeProvider::default(),
         has_used_tcp: Arc::clone(&has_used_tcp),
+        port: Arc::clone(&port),
     };
     let mut builder = hickory_resolver::Resolver::builder_with_config(config, provider);
     let options: &mut ResolverOpts = builder.options_mut();
@@ -118,5 +125,5 @@ fn build_resolver(
     if !cache {
         options.cache_size = 0;
     }
-    Ok(PooledResolver { resolver: builder.build()?, has_used_tcp })
+    Ok(PooledResolver { resolver: builder.build()?, has_used_tcp, port })
 }

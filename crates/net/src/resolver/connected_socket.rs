@@ -28,6 +28,25 @@ pub(super) struct ConnectedProvider {
     pub(super) tokio: TokioRuntimeProvider,
     /// Set on the first TCP connection attempt.
     pub(super) has_used_tcp: Arc<AtomicBool>,
+    pub(super) port: Arc<PortState>,
+}
+
+/// Whether the server's port was closed at the latest contact. hickory reports all I/O errors alike.
+#[derive(Debug, Default)]
+pub(super) struct PortState(AtomicBool);
+
+impl PortState {
+    pub(super) fn is_closed(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    /// Records the `result` of receiving a datagram, or of connecting.
+    fn observe<T>(&self, result: io::Result<T>) -> io::Result<T> {
+        let is_closed =
+            matches!(&result, Err(error) if error.kind() == io::ErrorKind::ConnectionRefused);
+        self.0.store(is_closed, Ordering::Relaxed);
+        result
+    }
 }
 
 impl RuntimeProvider for ConnectedProvider {
@@ -48,8 +67,9 @@ impl RuntimeProvider for ConnectedProvider {
     ) -> BoxedIoFuture<'static, Self::Tcp> {
         self.has_used_tcp.store(true, Ordering::Relaxed);
         let connecting = self.tokio.connect_tcp(self.server, local, timeout);
+        let port = Arc::clone(&self.port);
         Box::pin(async move {
-            let (reader, writer) = connecting.await?.0.into_split();
+            let (reader, writer) = port.observe(connecting.await)?.0.into_split();
             Ok(AsyncIoTokioAsStd(tokio::io::join(LameFilter::new(reader), writer)))
         })
     }
@@ -59,16 +79,19 @@ impl RuntimeProvider for ConnectedProvider {
         local: SocketAddr,
         _server: SocketAddr,
     ) -> BoxedIoFuture<'static, ConnectedUdp> {
-        let server = self.server;
+        let (server, port) = (self.server, Arc::clone(&self.port));
         Box::pin(async move {
             let socket = UdpSocket::bind(local).await?;
             socket.connect(server).await?;
-            Ok(ConnectedUdp(socket))
+            Ok(ConnectedUdp { socket, port })
         })
     }
 }
 
-pub(super) struct ConnectedUdp(UdpSocket);
+pub(super) struct ConnectedUdp {
+    socket: UdpSocket,
+    port: Arc<PortState>,
+}
 
 impl DnsUdpSocket for ConnectedUdp {
     type Time = <TokioRuntimeProvider as RuntimeProvider>::Timer;
@@ -79,10 +102,12 @@ impl DnsUdpSocket for ConnectedUdp {
         buf: &mut [u8],
     ) -> Poll<io::Result<(usize, SocketAddr)>> {
         let mut buf = ReadBuf::new(buf);
-        self.0.poll_recv_from(cx, &mut buf).map_ok(|from| {
-            mark_lame_as_refused(buf.filled_mut());
-            (buf.filled().len(), from)
-        })
+        self.socket.poll_recv_from(cx, &mut buf).map(|result| self.port.observe(result)).map_ok(
+            |from| {
+                mark_lame_as_refused(buf.filled_mut());
+                (buf.filled().len(), from)
+            },
+        )
     }
 
     /// The default implementation uses Tokio's `poll_recv_from`, which a socket error does not
@@ -97,7 +122,7 @@ impl DnsUdpSocket for ConnectedUdp {
         Self: 'both,
     {
         Box::pin(async move {
-            let (len, from) = self.0.recv_from(buf).await?;
+            let (len, from) = self.port.observe(self.socket.recv_from(buf).await)?;
             mark_lame_as_refused(&mut buf[..len]);
             Ok((len, from))
         })
@@ -109,6 +134,6 @@ impl DnsUdpSocket for ConnectedUdp {
         buf: &[u8],
         target: SocketAddr,
     ) -> Poll<io::Result<usize>> {
-        self.0.poll_send_to(cx, buf, target)
+        self.socket.poll_send_to(cx, buf, target)
     }
 }

@@ -30,7 +30,7 @@ use self::families::HostConnectivity;
 use self::hosts::HostsIndex;
 pub use self::interfaces::{InterfaceAddress, addresses as interface_addresses, list_interfaces};
 use self::name_servers::NameServers;
-use self::search::{Search, is_container_name};
+use self::search::{QueryFailure, Search, is_container_name};
 use self::settings::Settings;
 pub use self::srv::{SrvAnswer, SrvError, SrvRecord};
 use tidegate_base::common::{Host, time};
@@ -76,11 +76,13 @@ pub struct LookupFailure {
     pub error: ResolveError,
     /// The name servers deny that the name has an address, as opposed to failing.
     pub is_denied: bool,
+    /// The port of Docker's name server is closed, so its daemon is not running.
+    pub is_docker_down: bool,
 }
 
 impl From<ResolveError> for LookupFailure {
     fn from(error: ResolveError) -> Self {
-        LookupFailure { error, is_denied: false }
+        LookupFailure { error, is_denied: false, is_docker_down: false }
     }
 }
 
@@ -260,18 +262,19 @@ impl Resolver {
                 LookupResult::Failed(failure) => search.record_failure(&candidate, failure),
             }
         }
-        if let Some(error) = search.into_error() {
-            return Err(LookupFailure::from(if servers.settings.no_server_configured {
+        if let Some(QueryFailure { message, is_docker_down, .. }) = search.into_failure() {
+            let error = if servers.settings.no_server_configured {
                 ResolveError::NoServer(Arc::clone(name))
             } else {
-                lookup_error(error)
-            }));
+                lookup_error(message)
+            };
+            return Err(LookupFailure { error, is_denied: false, is_docker_down });
         }
         if any_unreachable {
             let error = "its addresses are all in an IP family (IPv4 or IPv6) that this host lacks";
             return Err(lookup_error(error.to_owned()).into());
         }
-        Err(LookupFailure { error: ResolveError::NoAddress(Arc::clone(name)), is_denied })
+        Err(LookupFailure { is_denied, ..ResolveError::NoAddress(Arc::clone(name)).into() })
     }
 
     /// Whether `/etc/hosts` lists `name`.

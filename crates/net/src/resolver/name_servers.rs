@@ -1,6 +1,8 @@
 //! Queries name servers sequentially. They are never raced, because the first may know internal
 //! names for which the others return NXDOMAIN.
 
+use std::io::ErrorKind;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use hickory_resolver::net::{DnsError, NetError};
@@ -12,6 +14,9 @@ use super::client::DnsClient;
 use super::families::{Family, HostConnectivity};
 use super::search::QueryFailure;
 use super::settings::Settings;
+
+/// The address at which the Docker daemon itself responds to the queries of a container.
+const DOCKER_SERVER: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 11));
 
 /// The name servers from one version of `/etc/resolv.conf`. Each has a cache that honors TTLs.
 #[derive(Debug)]
@@ -45,7 +50,7 @@ impl NameServers {
             Family::V4 => RecordType::A,
             Family::V6 => RecordType::AAAA,
         };
-        let (mut errors, mut code) = (Vec::new(), None);
+        let (mut errors, mut code, mut is_docker_down) = (Vec::new(), None, false);
         for index in self.settings.query_order(self.query_count.fetch_add(1, Ordering::Relaxed)) {
             let error = match self.servers[index].lookup(name, record_type, &self.settings).await {
                 Ok(found) => {
@@ -64,6 +69,8 @@ impl NameServers {
                         }
                     };
                 }
+                // Other servers do not know the names of containers.
+                Err(error) if is_docker_down && name.iter().count() == 1 => error,
                 Err(error) if error.is_nx_domain() && !errors.is_empty() => {
                     return DnsAnswer::FallbackNxDomain;
                 }
@@ -73,12 +80,15 @@ impl NameServers {
             if let NetError::Dns(DnsError::ResponseCode(received)) = &error {
                 code = Some(*received);
             }
+            if self.settings.servers[index].ip() == DOCKER_SERVER {
+                is_docker_down = matches!(&error, NetError::Io(error) if error.kind() == ErrorKind::ConnectionRefused);
+            }
             // Record only the first error from each server.
             if errors.len() < self.servers.len() {
                 errors.push(format!("{}: {error}", self.settings.servers[index]));
             }
         }
-        DnsAnswer::Failed(QueryFailure { message: errors.join("; "), code })
+        DnsAnswer::Failed(QueryFailure { message: errors.join("; "), code, is_docker_down })
     }
 
     /// Drops the cached addresses of exactly this name.

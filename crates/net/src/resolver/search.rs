@@ -13,6 +13,8 @@ pub(super) struct QueryFailure {
     pub(super) message: String,
     /// The code of the last error response, if any server sent one.
     pub(super) code: Option<ResponseCode>,
+    /// The port of Docker's name server is closed.
+    pub(super) is_docker_down: bool,
 }
 
 /// The names that remain to be tried in one lookup.
@@ -20,7 +22,7 @@ pub(super) struct Search {
     remaining: VecDeque<Name>,
     /// The number of labels in the name as written.
     label_count: usize,
-    first_error: Option<String>,
+    first_failure: Option<QueryFailure>,
 }
 
 impl Search {
@@ -28,7 +30,7 @@ impl Search {
         Search {
             remaining: settings.candidate_names(name).into(),
             label_count: name.split_terminator('.').count(),
-            first_error: None,
+            first_failure: None,
         }
     }
 
@@ -43,12 +45,12 @@ impl Search {
         if !is_as_written(name) && failure.code != Some(ResponseCode::ServFail) {
             self.remaining.retain(is_as_written);
         }
-        self.first_error.get_or_insert(failure.message);
+        self.first_failure.get_or_insert(failure);
     }
 
     /// The first failure. If there is one, the name may exist although the search did not find it.
-    pub(super) fn into_error(self) -> Option<String> {
-        self.first_error
+    pub(super) fn into_failure(self) -> Option<QueryFailure> {
+        self.first_failure
     }
 }
 

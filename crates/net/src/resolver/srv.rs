@@ -102,7 +102,7 @@ pub(super) async fn lookup(
         }
     }
     let is_denied = has_denial && !has_outage;
-    let message = match search.into_error() {
+    let message = match search.into_failure().map(|failure| failure.message) {
         Some(error) if !is_denied => describe(error),
         _ => describe("it has no SRV record".to_owned()),
     };
@@ -135,7 +135,7 @@ async fn query_servers(settings: &Settings, name: &Name) -> Result<(Message, boo
             errors.push(format!("{server} (TCP): {error}"));
         }
     }
-    Err(QueryFailure { message: errors.join("; "), code })
+    Err(QueryFailure { message: errors.join("; "), code, is_docker_down: false })
 }
 
 /// Sends one query on a new connection (RFC 7766). The resolver library is bypassed because it

@@ -2,7 +2,8 @@
 //!
 //! A stopped container's address goes to the next container that starts. Its name can fail in any
 //! way, because Docker forwards unknown names to the host's name server. A stopped container thus looks
-//! like a DNS outage, and only a connection that still works can tell the two apart.
+//! like a DNS outage, and only a connection that still works can tell the two apart. Nothing expires
+//! while the Docker daemon itself is down, because no container can start then.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -58,12 +58,12 @@ impl PoolInner {
                 let mut records = records.clone();
                 records.retain(|ip| !reassigned.contains_key(ip));
                 self.apply_records(name, records);
-                self.confirm_containers(name, update.since);
+                self.confirm_containers(name, update.since?);
                 None
             }
             Err(failure) => {
                 self.apply_failure(name, failure, reassigned);
-                self.expire_containers(name, update.since, time::now())
+                self.expire_containers(name, update.since?, time::now())
             }
         }
     }

@@ -31,7 +31,10 @@ struct Node {
 
 impl Node {
     fn new(replies: &[(&str, u8)]) -> Node {
-        let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+        Node::with_socket(UdpSocket::bind("127.0.0.1:0").unwrap(), replies)
+    }
+
+    fn with_socket(socket: UdpSocket, replies: &[(&str, u8)]) -> Node {
         let resolver = Resolver::with_nameserver(socket.local_addr().unwrap());
         let node = Node {
             zone: Arc::default(),
@@ -276,6 +279,35 @@ async fn container_loses_its_address_however_its_lookups_fail() {
         wait_until("the name is back", || octets(&shop) == [1]).await;
     };
     tokio::join!(run(Reply::Error(ResponseCode::NXDomain)), run(SERVFAIL), run(Reply::Silence));
+}
+
+/// Makes the kernel refuse all queries, without releasing the port to another test.
+fn close_port(server: &UdpSocket) {
+    server.connect(server.local_addr().unwrap()).unwrap();
+}
+
+#[tokio::test]
+async fn container_keeps_its_address_only_while_docker_is_down_and_it_had_not_stopped() {
+    let sockets = ["127.0.0.11:0", "127.0.0.1:0"].map(|address| UdpSocket::bind(address).unwrap());
+    let start = |socket: &UdpSocket| {
+        Node::with_socket(socket.try_clone().unwrap(), &[("shop", 1), ("stopped", 2)])
+    };
+    let [docker, other] = sockets.each_ref().map(start);
+    let shop = docker.start_resolved(expiring_plan("shop:80", 700)).await;
+    let stopped = docker.start_resolved(expiring_plan("stopped:80", 700)).await;
+    let elsewhere = other.start_resolved(expiring_plan("shop:80", 1400)).await;
+    docker.set("stopped", SERVFAIL);
+    docker.wait_for_lookup("stopped").await;
+    sockets.iter().for_each(close_port);
+    wait_until("the others expire", || {
+        octets(&stopped).is_empty() && octets(&elsewhere).is_empty()
+    })
+    .await;
+    wait_until("the lookup fails", || shop.has_failed_lookup()).await;
+    assert_eq!(octets(&shop), [1]);
+    let shop = docker.start(shop.plan().clone(), Some(&*shop));
+    wait_until("the lookup fails after a reload", || shop.has_failed_lookup()).await;
+    assert_eq!(octets(&shop), [1]);
 }
 
 #[tokio::test]

@@ -56,7 +56,8 @@ pub(in crate::upstream) struct Update {
     pub(in crate::upstream) result: Result<Records, Failure>,
     pub(in crate::upstream) reassigned: Reassigned,
     /// When the successful lookup started, or since when the lookups have failed without a break.
-    pub(in crate::upstream) since: Instant,
+    /// It is `None` while they have failed only because the Docker daemon is down.
+    pub(in crate::upstream) since: Option<Instant>,
 }
 
 /// Delivers the updates of one name to one pool. The lookups end with the last subscription.

@@ -43,6 +43,14 @@ pub(in crate::upstream) struct Failure {
     pub(in crate::upstream) reason: String,
     /// The name servers deny that the name exists, as opposed to failing.
     pub(in crate::upstream) is_denied: bool,
+    /// See [`LookupFailure::is_docker_down`].
+    pub(super) is_docker_down: bool,
+}
+
+impl Failure {
+    pub(super) fn new(reason: String) -> Self {
+        Failure { reason, is_denied: false, is_docker_down: false }
+    }
 }
 
 impl Query {
@@ -97,8 +105,8 @@ async fn look_up_host(
             valid_for: resolved.valid_for,
             srv_owner: None,
         }),
-        Err(LookupFailure { error, is_denied }) => {
-            Err(Failure { reason: error.to_string(), is_denied })
+        Err(LookupFailure { error, is_denied, is_docker_down }) => {
+            Err(Failure { reason: error.to_string(), is_denied, is_docker_down })
         }
     }
 }
@@ -113,10 +121,9 @@ async fn look_up_srv(
     cache_use: CacheUse,
 ) -> Result<Answer, Failure> {
     let SrvAnswer { mut records, mut valid_for, owner } =
-        resolver
-            .resolve_srv(name, owner)
-            .await
-            .map_err(|SrvError { message, is_denied }| Failure { reason: message, is_denied })?;
+        resolver.resolve_srv(name, owner).await.map_err(|SrvError { message, is_denied }| {
+            Failure { is_denied, ..Failure::new(message) }
+        })?;
     let deadline = time::now() + TARGETS_TIMEOUT;
     let unresolved = records.iter().filter(|record| record.addresses.is_empty());
     let targets: BTreeSet<Arc<str>> = unresolved.map(|record| Arc::clone(&record.target)).collect();
@@ -145,7 +152,7 @@ async fn look_up_srv(
     {
         let first = &first.target;
         let reason = format!("no target of `{name}` has an address; the first is `{first}`");
-        return Err(Failure { reason, is_denied: false });
+        return Err(Failure::new(reason));
     }
     let records = Records { srv: records, ..Records::default() };
     Ok(Answer { records, confirmed, valid_for, srv_owner: Some(owner) })

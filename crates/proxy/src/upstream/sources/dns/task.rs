@@ -35,7 +35,7 @@ pub(super) struct Task {
     /// The records that fill the gaps of a partial answer.
     pub(super) known: Records,
     pub(super) srv_owner: Option<String>,
-    /// When the first lookup after the last successful one started.
+    /// When the first lookup that casts doubt on the addresses started, after the last successful one.
     pub(super) failing_since: Option<Instant>,
     /// When the first pool subscribed.
     pub(super) listed_at: Instant,
@@ -57,7 +57,13 @@ impl Task {
             let started_at = time::now();
             let since = self.failing_since.unwrap_or(started_at);
             let result = self.look_up(trigger, usual_duration + CONFIRMATION_GRACE, since).await;
-            self.failing_since = result.is_err().then_some(since);
+            self.failing_since = match &result {
+                Ok(_) => None,
+                // No container can start and take an address while the daemon is down. A container
+                // that had stopped before still expires.
+                Err(failure) if failure.is_docker_down => self.failing_since,
+                Err(_) => Some(since),
+            };
             let now = time::now();
             let outcome = match result {
                 Ok(answer) => {
@@ -70,7 +76,7 @@ impl Task {
                     usual_duration = now - started_at;
                     Outcome::Resolved { valid_for }
                 }
-                Err(failure) => self.publish_failure(failure, since),
+                Err(failure) => self.publish_failure(failure),
             };
             // Names with rotating addresses could otherwise challenge each other in a tight loop.
             if trigger == Trigger::Recheck && !is_first {
@@ -155,11 +161,15 @@ impl Task {
                     entry.channel.recheck.notify_one();
                 }
             }
-            self.publish(Ok(records), table.claims.settle(&self.query, &confirmed), started_at);
+            self.publish(
+                Ok(records),
+                table.claims.settle(&self.query, &confirmed),
+                Some(started_at),
+            );
         });
     }
 
-    fn publish_failure(&mut self, failure: Failure, since: Instant) -> Outcome {
+    fn publish_failure(&mut self, failure: Failure) -> Outcome {
         let outcome = if failure.is_denied { Outcome::Denied } else { Outcome::Failed };
         if failure.is_denied {
             // A later partial answer must not bring back addresses that have expired in the pools.
@@ -167,7 +177,8 @@ impl Task {
             self.known.srv.clear();
         }
         self.with_table(|table| {
-            self.publish(Err(failure), table.claims.settle(&self.query, &HashSet::new()), since);
+            let reassigned = table.claims.settle(&self.query, &HashSet::new());
+            self.publish(Err(failure), reassigned, self.failing_since);
         });
         outcome
     }
@@ -178,12 +189,17 @@ impl Task {
             let reassigned = table.claims.settle(&self.query, &HashSet::new());
             if self.known.is_container || reassigned.len() > self.lost_count() {
                 let reason = format!("cannot resolve `{}`: no response yet", self.query.name());
-                self.publish(Err(Failure { reason, is_denied: false }), reassigned, since);
+                self.publish(Err(Failure::new(reason)), reassigned, Some(since));
             }
         });
     }
 
-    fn publish(&self, result: Result<Records, Failure>, reassigned: Reassigned, since: Instant) {
+    fn publish(
+        &self,
+        result: Result<Records, Failure>,
+        reassigned: Reassigned,
+        since: Option<Instant>,
+    ) {
         self.channel.updates.send_replace(Some(Arc::new(Update { result, reassigned, since })));
     }
 
