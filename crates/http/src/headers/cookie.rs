@@ -42,7 +42,7 @@ pub fn attribute<'b>(set_cookie: &'b [u8], name: &str) -> Option<&'b [u8]> {
 }
 
 /// Splits a cookie into name and value, trimming whitespace and quotes around the value.
-pub(crate) fn split_cookie(cookie: &[u8]) -> Option<(&[u8], &[u8])> {
+pub fn split_cookie(cookie: &[u8]) -> Option<(&[u8], &[u8])> {
     let equals = cookie.iter().position(|byte| *byte == b'=')?;
     let (name, value) = (cookie[..equals].trim_ascii(), cookie[equals + 1..].trim_ascii());
     let quoted = value.strip_prefix(b"\"").and_then(|value| value.strip_suffix(b"\""));

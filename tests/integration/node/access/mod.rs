@@ -8,4 +8,5 @@ mod geoip;
 pub(super) mod jwt;
 mod key_files;
 mod oidc;
+mod session_renewal;
 mod sign_in;

@@ -1,6 +1,7 @@
 //! Forward auth: sends a subrequest to the auth service and reads its decision.
 
 use std::future::poll_fn;
+use std::mem;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
@@ -11,13 +12,14 @@ use tidegate_http::forward::{copy_fields, has_conditional_headers};
 use tidegate_http::message::body::Frame;
 use tidegate_http::message::header_list::HeaderList;
 use tidegate_http::message::sink::{FieldSink as _, HeadSink};
-use tidegate_http::message::{Field, Framing, ResponseHead};
+use tidegate_http::message::{Framing, ResponseHead};
 use tidegate_http::rewriting::edits::Edits;
 use tidegate_http::transport::body::BodyTransfer;
 use tidegate_http::transport::h2::ClientKey;
 use tokio::time::timeout_at;
 
 use super::method_override::{Override, overriding_method};
+use super::renewal::{is_set_cookie, prepend_headers};
 use crate::http::error::{ProxyError, RequestReason};
 use crate::http::fetch::{
     Attempt, BodyEnd, Caller, CallerIo, ConnectionPolicy, FetchRequest, ReceivedResponse,
@@ -53,6 +55,24 @@ pub(in crate::http) enum Decision {
     },
     /// The client gets this response.
     Deny(Box<BufferedResponse>),
+    /// There is no decision. An earlier subrequest may still have renewed the session.
+    Failed { error: ProxyError, client_headers: HeaderList },
+}
+
+impl Decision {
+    pub(in crate::http) fn failed(error: ProxyError) -> Self {
+        Decision::Failed { error, client_headers: HeaderList::default() }
+    }
+
+    /// The auth service's headers that reach the client.
+    fn client_headers_mut(&mut self) -> &mut HeaderList {
+        match self {
+            Decision::Allow { client_headers, .. } | Decision::Failed { client_headers, .. } => {
+                client_headers
+            }
+            Decision::Deny(denial) => &mut denial.fields,
+        }
+    }
 }
 
 /// A request that the auth service is to evaluate.
@@ -74,7 +94,7 @@ impl<'a> AuthRequest<'a> {
         pool: &Arc<Pool>,
         timer: &'a mut Timer,
         deadline: Instant,
-    ) -> Result<Decision, ProxyError> {
+    ) -> Decision {
         let has_connection_auth = self
             .request
             .sends_connection_auth(self.route, |out| self.write_head(out, &Variation::default()));
@@ -87,6 +107,7 @@ impl<'a> AuthRequest<'a> {
             private_scope,
             variation: Variation::default(),
             decision: None,
+            client_headers: HeaderList::default(),
             trace: self.request.trace.as_ref().map(|trace| trace.fork(Purpose::Auth)),
         };
         let result = timeout_at(deadline.into(), subrequest.decide(pool)).await;
@@ -97,7 +118,10 @@ impl<'a> AuthRequest<'a> {
             // A timeout leaves its attempt in flight.
             recording.end_attempt(Some(reason.label()), time::now());
         }
-        result.map_err(|reason| ProxyError::upstream(503, reason))
+        let mut decision =
+            result.unwrap_or_else(|reason| Decision::failed(ProxyError::upstream(503, reason)));
+        prepend_headers(&subrequest.client_headers, decision.client_headers_mut());
+        decision
     }
 
     fn write_head(&self, out: &mut impl HeadSink, variation: &Variation) {
@@ -118,6 +142,8 @@ pub(in crate::http) struct Variation {
     pub(in crate::http) is_unconditional: bool,
     /// Replaces the request's method.
     pub(in crate::http) method: Option<String>,
+    /// The `Set-Cookie` headers of the earlier responses, which update the request's cookies.
+    pub(in crate::http) set_cookies: HeaderList,
 }
 
 /// The [`Caller`] for an auth service.
@@ -127,6 +153,8 @@ struct Subrequest<'a> {
     private_scope: Option<Box<PrivateScope>>,
     variation: Variation,
     decision: Option<Decision>,
+    /// The headers for the client from the responses that another subrequest has followed.
+    client_headers: HeaderList,
     trace: Option<Trace>,
 }
 
@@ -146,17 +174,12 @@ impl Subrequest<'_> {
             && let Override::Method(method) =
                 request.head.with_head(|head| overriding_method(head, route))
         {
+            self.keep_for_client(mem::take(client_headers));
             self.variation.method = Some(method);
-            match Box::pin(self.decide_method(pool)).await? {
-                // Either response can renew the session's cookie.
-                Decision::Allow { client_headers: later, .. } => {
-                    let is_new =
-                        |field: &Field<'_>| !client_headers.iter().any(|known| known == *field);
-                    let added = Vec::from_iter(later.iter().filter(is_new));
-                    client_headers.add_all(added);
-                }
-                denial @ Decision::Deny(_) => return Ok(denial),
-            }
+            let second = Box::pin(self.decide_method(pool)).await?;
+            // The backend gets the headers of the approval of the request's own method.
+            let Decision::Allow { client_headers: later, .. } = second else { return Ok(second) };
+            *client_headers = later;
         }
         Ok(decision)
     }
@@ -170,10 +193,20 @@ impl Subrequest<'_> {
             && matches!(denial.cause.status, 304 | 412 | 416)
             && self.auth.request.head.with_head(has_conditional_headers)
         {
+            let mut client_headers = HeaderList::default();
+            let fields = Vec::from_iter(denial.fields.iter());
+            copy_fields(&mut client_headers, &fields, &self.auth.plan.client_headers);
+            self.keep_for_client(client_headers);
             self.variation.is_unconditional = true;
             return self.fetch_decision(pool).await;
         }
         Ok(decision)
+    }
+
+    /// Keeps the `headers` of a response that is not the last one.
+    fn keep_for_client(&mut self, mut headers: HeaderList) {
+        prepend_headers(&self.client_headers, &mut headers);
+        self.client_headers = headers;
     }
 
     /// Sends one subrequest to the auth service in `pool`, with failover between its instances, and
@@ -308,6 +341,7 @@ impl Caller for Subrequest<'_> {
             return Err(RequestReason::UnsolicitedUpgrade);
         }
         self.decision = Some(self.decision_from_head(head));
+        self.variation.set_cookies.add_all(head.fields.iter().copied().filter(is_set_cookie));
         let max_header = self.request().response_limits.head;
         let rules = BodyRules { max_header, ..BodyRules::default() };
         let Some(mut reader) = BodyReader::new(head.body, &start, rules) else { return Ok(None) };

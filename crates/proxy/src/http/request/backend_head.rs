@@ -1,6 +1,7 @@
 //! Encodes a request for its backend or its auth service, from the client's head and the edits.
 
 use tidegate_base::common::BackendSocket;
+use tidegate_base::common::time;
 use tidegate_http::cache_rules::ignored::IgnoredNames;
 use tidegate_http::forward::routed_host::RoutedHost;
 use tidegate_http::forward::{RequestHop, Subrequest, write_request, write_subrequest};
@@ -13,7 +14,7 @@ use tidegate_http::template::{EditVariable, Values};
 use tidegate_http::uri::path;
 
 use super::Request;
-use crate::http::auth::Variation;
+use crate::http::auth::{Variation, with_renewed_cookies};
 use crate::http::backend_head::{BackendHead, PENDING_HOST};
 use crate::http::route::Route;
 use crate::plan::auth_plan::ForwardPlan;
@@ -248,7 +249,13 @@ impl Request {
                 is_unconditional: variation.is_unconditional,
             };
             let method = variation.method.as_deref().unwrap_or(head.method);
-            write_subrequest(out, &RequestHead { method, ..*head }, &subrequest);
+            if variation.set_cookies.is_empty() {
+                return write_subrequest(out, &RequestHead { method, ..*head }, &subrequest);
+            }
+            let now = (time::unix_ms() / 1000) as u32;
+            let renewed = with_renewed_cookies(head.fields, &variation.set_cookies, now);
+            let fields = &Vec::from_iter(renewed.iter());
+            write_subrequest(out, &RequestHead { method, fields, ..*head }, &subrequest);
         });
     }
 

@@ -4,7 +4,7 @@ use tidegate_http::cache_rules::date;
 use tidegate_http::headers::cookie::attribute;
 
 /// Whether the cookie has expired at `now`, in Unix seconds. A valid `Max-Age` overrides `Expires`.
-pub(super) fn is_expired(set_cookie: &[u8], now: u32) -> bool {
+pub(in crate::http) fn is_expired(set_cookie: &[u8], now: u32) -> bool {
     if let Some(max_age) = text_attribute(set_cookie, "max-age")
         && let Ok(seconds) = max_age.parse::<i64>()
     {

@@ -20,6 +20,7 @@ use std::time::Duration;
 
 pub(super) use application::RequestUrl;
 use application::{Application, SessionChanges, SessionCookie};
+pub(super) use expiry::is_expired as is_expired_cookie;
 use fingerprint::{Fingerprint, Fingerprints};
 pub(super) use split::SplitCookies;
 use tidegate_base::common::id::stable_hash;
