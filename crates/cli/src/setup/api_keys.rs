@@ -179,10 +179,18 @@ fn add(path: &Path, user: &str, settings: &[(String, String)]) -> Result<(), Cli
         return Err(io_failure("create", path, error));
     }
     let file = LockedFile::open(path).map_err(|error| io_failure("read", path, error))?;
-    file.save(&edit::add(&file.text, user, hash, settings).map_err(|error| invalid(path, error))?)?;
+    let edited =
+        edit::add(&file.text, user, hash, settings).map_err(|error| invalid(path, error))?;
+    file.save(&edited)?;
     print(&format!("{key}\n"))?;
     let (id, path) = (hash.id(), path.display());
     print_note(format_args!("added the key with ID {id} to {path}; it cannot be shown again"));
+    // The key may have copied a mark from the user's last row.
+    let claims = ApiKeys::parse(&edited).ok().and_then(|keys| keys.verify(key.as_bytes()));
+    for name in claims.iter().flat_map(|claims| claims.inactive_marks()) {
+        let name = text::masked(name);
+        print_note(format_args!("`{name}` marks the key as inactive; edit that cell to enable it"));
+    }
     Ok(())
 }
 

@@ -84,7 +84,7 @@ rule.auth.allow_preflight rule.auth.sign_in rule.auth.tls.enabled rule.auth.tls.
 rule.auth.tls.insecure_skip_verify
 rule.auth.jwt.jwks_url rule.auth.jwt.jwks_file rule.auth.jwt.secret_file rule.auth.jwt.jwks_refresh
 rule.auth.jwt.jwks_max_stale rule.auth.jwt.leeway rule.auth.jwt.header rule.auth.jwt.cookie rule.auth.jwt.claim_headers
-rule.auth.jwt.user_prefix rule.auth.jwt.tls.enabled rule.auth.jwt.tls.server_name rule.auth.jwt.tls.cert
+rule.auth.jwt.trust_email rule.auth.jwt.user_prefix rule.auth.jwt.tls.enabled rule.auth.jwt.tls.server_name rule.auth.jwt.tls.cert
 rule.auth.jwt.tls.key rule.auth.jwt.tls.insecure_skip_verify rule.auth.jwt.jwks_allow_http
 rule.auth.oidc.client_secret_file rule.auth.oidc.allow rule.auth.oidc.trust_email rule.auth.oidc.claim_headers
 rule.auth.oidc.user_prefix rule.auth.oidc.scopes rule.auth.oidc.parameters rule.auth.oidc.session_lifetime

@@ -32,6 +32,8 @@ impl RequestLimits {
         let mut keys =
             self.map_user_keys(anonymous, |limit, key| match limit.value_of(principal) {
                 Some(value) => limit.unless_exempt(limit.key_of_value(value.as_bytes())),
+                // Counting by address would give the user a second quota.
+                None if limit.key_claim().is_some_and(|claim| principal.withholds(claim)) => None,
                 None => Some(key),
             });
         for (index, limit) in self.limits.iter().enumerate() {
@@ -168,11 +170,17 @@ impl RequestLimit {
         self.limiter().is_exempt(client)
     }
 
+    /// The path of the claim that the limit counts by, if any.
+    pub fn key_claim(&self) -> Option<&str> {
+        self.plan().claim.as_deref()?.strip_prefix("claim:")
+    }
+
     /// The user name or claim that the limit counts `principal` by, if any.
     fn value_of<'p>(&self, principal: &'p impl Principal) -> Option<Cow<'p, str>> {
-        let plan = Some(self.plan()).filter(|plan| plan.per_user)?;
-        let claim = plan.claim.as_deref().and_then(|name| name.strip_prefix("claim:"));
-        principal.key(claim).filter(|value| !value.is_empty())
+        if !self.plan().per_user {
+            return None;
+        }
+        principal.key(self.key_claim()).filter(|value| !value.is_empty())
     }
 
     /// The key that counts the failed logins of the address with the key `ip_key`. A metered limit

@@ -31,6 +31,11 @@ pub trait Principal {
     /// The key that the request counts under: the value of `claim`, or else the user's name.
     fn key(&self, claim: Option<&str>) -> Option<Cow<'_, str>>;
 
+    /// Whether the principal has `claim`, but has not proven that the value is its own.
+    fn withholds(&self, _claim: &str) -> bool {
+        false
+    }
+
     /// Whether `source` has the value `plan`, or is a list that contains it.
     fn has_plan(&self, source: &PlanSource, plan: &str) -> bool;
 }

@@ -38,8 +38,12 @@ pub struct IssuerPlan {
     pub locations: Vec<TokenLocation>,
     /// The headers for the backend, and the claims that supply their values.
     pub claim_headers: Vec<(String, ClaimPath)>,
+    /// Whether an `email` claim counts even if the issuer marks it as unverified.
+    pub trusts_email: bool,
     /// Precedes user names and claim keys, so that issuers do not share quotas.
     pub user_prefix: Option<Arc<str>>,
+    /// Whether the configuration sets `user_prefix`, which may be empty.
+    pub states_user_prefix: bool,
 }
 
 /// The `auth.api_keys` section.
@@ -53,6 +57,8 @@ pub struct ApiKeysPlan {
     pub claim_headers: Vec<(String, ClaimPath)>,
     /// Precedes user names and claim keys.
     pub user_prefix: Option<Arc<str>>,
+    /// Whether the configuration sets `user_prefix`, which may be empty.
+    pub states_user_prefix: bool,
 }
 
 /// Where the valid API keys are kept.
@@ -94,6 +100,7 @@ impl JwtPlan {
                 issuer.policy == other.policy
                     && issuer.keys == other.keys
                     && issuer.locations == other.locations
+                    && (other.trusts_email || !issuer.trusts_email)
             })
         };
         let are_keys_accepted = match (&self.api_keys, &required.api_keys) {

@@ -192,3 +192,47 @@ async fn key_of_any_length_is_charged_even_if_it_lacks_a_claim() {
         assert_eq!([api.status("/", &key).await, api.status("/", &key).await], [expected, 429]);
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn inactive_key_is_rejected_unless_its_route_uses_the_mark() {
+    let keys = KeysFile::new();
+    let [active, suspended, disabled] =
+        ["ann --set status=active", "bob --set status=suspended", "eve --set is_active=f"]
+            .map(|args| keys.add(args));
+    let note = String::from_utf8(keys.output("add bob").stderr).unwrap();
+    assert!(note.contains("`status` marks the key as inactive"), "{note}");
+    let routes = [
+        ("/required", "require_claims: { status: [active, suspended] }"),
+        (
+            "/plan",
+            "rate_limit: { key: user, limit: 9, window: 1d, plan: 'claim:Status', plans: { suspended: 1 } }",
+        ),
+        ("/header", "auth: { api_keys: { file: FILE, claim_headers: { X-Status: status } } }"),
+    ];
+    let written =
+        routes.map(|(path, keys)| format!("{{ match: {{ path: {path} }}, BACKEND, {keys} }}"));
+    let settings =
+        format!("auth: {{ api_keys: {{ file: FILE }} }}, routes: [{}]", written.join(", "));
+    let api = keys.start(&settings).await;
+    assert_eq!(api.status("/", &active).await, 200);
+    assert_eq!(api.status("/", &suspended).await, 401);
+    for (path, _) in routes {
+        assert_eq!(api.status(path, &suspended).await, 200, "{path}");
+        assert_eq!(api.status(path, &disabled).await, 401, "{path}");
+    }
+    assert!(api.node.metrics().await.contains("\"api_key_inactive\"} 4\n"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unverified_email_of_a_key_does_not_count() {
+    let keys = KeysFile::new();
+    let [verified, unverified] = ["t", "f"]
+        .map(|flag| keys.add(&format!("{flag} --set email=a@b.test --set email_verified={flag}")));
+    let auth = "auth: { api_keys: { file: FILE, claim_headers: { X-Email: Email } } }";
+    let route = "{ match: { path: /admin }, BACKEND, require_claims: { email: a@b.test } }";
+    let api = keys.start(&format!("{auth}, routes: [{route}]")).await;
+    for (key, expected) in [(verified, 200), (unverified, 403)] {
+        assert_eq!(api.status("/admin", &key).await, expected);
+        assert_eq!(api.get("/", &[&key]).await.contains("X-Email: a@b.test"), expected == 200);
+    }
+}

@@ -7,10 +7,11 @@ use std::path::Path;
 use aws_lc_rs::hmac;
 use base64ct::{Base64UrlUnpadded, Encoding as _};
 use serde_json::{Value, json};
+use tidegate_node::{Node, ReloadOutcome};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::node::http::raw_http::{header, http_backend, send, status};
-use crate::node::world::{TestNode, unique_host};
+use crate::node::world::{TestNode, unique_host, wait_until_released};
 use crate::support::backend::Backend;
 use crate::support::{TEST_TIMEOUT, wait_until};
 
@@ -167,9 +168,69 @@ async fn email_that_is_marked_as_unverified_meets_no_requirement() {
         let user = bearer("a", claims.clone());
         assert_eq!(api.status("/admin", &user).await, expected, "{claims}");
         // A route that does not depend on the address still admits the user.
-        assert!(api.get("/", &[&user]).await.contains("X-Email: a@b.test"), "{claims}");
+        let response = api.get("/", &[&user]).await;
+        assert_eq!(status(&response), 200, "{claims}");
+        assert_eq!(response.contains("X-Email: a@b.test"), expected == 200, "{claims}");
     }
     assert!(api.node.metrics().await.contains("\"token_email_unverified\"} 4\n"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unverified_email_is_neither_a_limit_key_nor_a_plan() {
+    let route = |path: &str, limit: &str| {
+        let limit = format!("rate_limit: {{ limit: 1, window: 1d, {limit} }}");
+        format!("{{ match: {{ path: {path} }}, BACKEND, {limit} }}")
+    };
+    let routes = [
+        route("/key", "key: 'claim:email'"),
+        route("/shadow", "key: 'claim:email', shadow: true"),
+        route("/exempt", "key: 'claim:email', exempt: [127.0.0.0/8]"),
+        route("/plan", "key: user, plan: 'claim:email', plans: { a@b.test: 9 }"),
+    ];
+    let issuers = format!("[{{ {ISSUER_A} }}, {{ {ISSUER_B}, trust_email: true }}]");
+    let keys = format!("auth: {{ jwt: {issuers} }}, routes: [{}]", routes.join(", "));
+    let api = Api::start(&keys).await;
+    let user =
+        |issuer, flag| bearer(issuer, json!({ "email": "a@b.test", "email_verified": flag }));
+    for (path, token, expected) in [
+        ("/key", user("a", false), [403, 403]),
+        // The rejected requests have used neither the owner's quota nor the client address's.
+        ("/key", user("a", true), [200, 429]),
+        ("/key", bearer("a", json!({ "email_verified": false })), [200, 429]),
+        ("/key", user("b", false), [200, 429]),
+        ("/shadow", user("a", false), [200, 200]),
+        ("/exempt", user("a", false), [200, 200]),
+        ("/plan", user("a", false), [200, 429]),
+    ] {
+        for status in expected {
+            assert_eq!(api.status(path, &token).await, status, "{path} {expected:?}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn second_issuer_needs_the_prefix_of_existing_users_in_a_reload_and_a_restart() {
+    let limit = "rate_limit: { key: user, limit: 9, window: 1m, overrides: { alice: 0 } }";
+    let keys = |issuers: &str| format!("auth: {{ jwt: [{issuers}] }}, {limit}");
+    let (one, two) = (format!("{{ {ISSUER_A} }}"), format!("{{ {ISSUER_A} }}, {{ {ISSUER_B} }}"));
+    let Api { backend, dir, .. } = Api::start(&keys(&one)).await;
+    let (host, state) = (unique_host(), dir.path().join("state"));
+    let text = |issuers: &str| {
+        format!("state_dir: {state:?}\n{}", config(host, &backend, dir.path(), &keys(issuers)))
+    };
+    let node = TestNode::start(host, &text(&one)).await;
+    assert_eq!(node.reload(&text(&two)).await, ReloadOutcome::Rejected);
+    wait_until("the prefixes are saved", || state.join("user-prefixes.json").exists()).await;
+    drop(node);
+    wait_until_released(host, &state).await;
+
+    let edited = tidegate_config::parse(&text(&two), "lb.yaml", dir.path()).unwrap().plan;
+    let error = Node::start(edited).await.err().unwrap().to_string();
+    assert!(error.contains("`user_prefix: \"\"`"), "{error}");
+    wait_until_released(host, &state).await;
+    let stated = two.replacen("issuer: a", "user_prefix: '', issuer: a", 1);
+    let node = TestNode::start(host, &text(&stated)).await;
+    assert_eq!(status(&send(&node, 1, "GET /", &[&bearer("a", json!({}))]).await), 429);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use super::error::{InvalidLine, LineError};
 use super::expiry;
 use super::hash::KeyHash;
+use super::status::parse_flag;
 use crate::common::text::steers;
 use crate::common::text::table::Row;
 
@@ -15,8 +16,6 @@ const PLAINTEXT_NAMES: [&str; 6] = ["key", "api_key", "api-key", "api key", "api
 const EXPIRY_WORDS: [&str; 2] = ["expir", "valid_until"];
 /// Parts of the column names with which a database marks keys that must no longer work.
 const REVOCATION_WORDS: [&str; 3] = ["revoked", "disabled", "deleted"];
-/// The values of such a column that do not mark a key.
-const FALSE_VALUES: [&str; 6] = ["", "false", "f", "0", "no", "n"];
 
 /// Whether the column with this lowercase `name` appears to disable keys, as only `expires` does.
 pub fn is_misleading_claim(name: &str) -> bool {
@@ -107,7 +106,7 @@ impl Columns {
 /// When a key stops working that has `value` in the misleading column `name`. A key with a value
 /// that is not understood never works.
 fn marked_expiry(name: &str, value: &str) -> u64 {
-    if FALSE_VALUES.iter().any(|word| word.eq_ignore_ascii_case(value)) {
+    if value.is_empty() || parse_flag(value) == Some(false) {
         return expiry::NEVER;
     }
     if !EXPIRY_WORDS.iter().any(|word| name.contains(word)) {

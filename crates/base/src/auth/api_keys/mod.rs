@@ -15,6 +15,7 @@ mod listed;
 mod marks;
 mod parser;
 mod revocations;
+mod status;
 mod store;
 mod table;
 #[cfg(test)]
@@ -28,5 +29,7 @@ pub use listed::ListedCredential;
 pub use marks::Mark;
 pub use parser::InvalidFile;
 pub use revocations::{MarkSet, Revocations};
+pub(super) use status::marks_inactive;
+pub use status::parse_flag;
 pub use store::ApiKeys;
 pub use table::{KeyTable, KeyTables, TableKey};

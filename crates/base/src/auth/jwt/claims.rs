@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 
 use super::TokenError;
 use super::key_row::KeyRow;
-use crate::auth::api_keys::{KeyHash, KeyId};
+use crate::auth::api_keys::{KeyHash, KeyId, marks_inactive};
 
 /// From this magnitude on, different integers parse to the same `f64`.
 const MIN_INEXACT_FLOAT: f64 = (1_u64 << f64::MANTISSA_DIGITS) as f64;
@@ -137,6 +137,12 @@ impl Claims {
     /// The key's ID, if these are the claims of an API key.
     pub fn key_id(&self) -> Option<KeyId> {
         self.api_key.as_ref().map(|(id, _)| *id)
+    }
+
+    /// The lowercase names of the claims that mark an API key as inactive.
+    pub fn inactive_marks(&self) -> impl Iterator<Item = &str> {
+        let claims = self.api_key.iter().flat_map(|(_, row)| row.claims());
+        claims.filter(|(name, value)| marks_inactive(name, value)).map(|(name, _)| name)
     }
 
     /// The `sub` claim of a JWT. Some issuers write it as a number.

@@ -50,4 +50,5 @@ token_errors! {
     ExpiredApiKey = "api_key_expired": "The API key has expired",
     ApiKeysUnavailable = "api_keys_unavailable": "The API keys are unavailable on this node",
     UnverifiedEmail = "token_email_unverified": "The token must mark its email claim as verified",
+    InactiveApiKey = "api_key_inactive": "The API key is marked as inactive",
 }

@@ -25,6 +25,7 @@ section! {
         leeway: Scalar<Duration> = seconds(5) => optional(DURATION);
         header: Option<String> => optional(Text(header_name));
         cookie: Option<String> => optional(Text(cookie_name));
+        trust_email: bool => optional(Bool);
         claim_headers: BTreeMap<String, String>
             => optional(Kind::Map(header_name, &Text(claim_path)));
         user_prefix: Option<String> => optional(Verbatim(user_prefix));

@@ -156,6 +156,7 @@ fn api_keys_plan(
         ),
         claim_headers: claim_headers::plan(&config.claim_headers, header, field, diagnostics),
         user_prefix: config.user_prefix.as_deref().filter(|text| !text.is_empty()).map(Arc::from),
+        states_user_prefix: config.user_prefix.is_some(),
         source: key_source(config, field, diagnostics)?,
     })
 }
@@ -226,7 +227,9 @@ fn issuer_plan(
         policy: TokenPolicy { issuer: config.issuer.clone(), audiences, leeway: config.leeway.0 },
         locations,
         claim_headers,
+        trusts_email: config.trust_email,
         user_prefix: user_prefix.map(Arc::from),
+        states_user_prefix: config.user_prefix.is_some(),
     })
 }
 

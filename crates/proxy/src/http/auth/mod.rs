@@ -4,6 +4,7 @@ mod basic;
 mod forward;
 mod jwt;
 pub(super) mod method_override;
+mod renewal;
 mod threads;
 
 use std::sync::Arc;
@@ -11,7 +12,8 @@ use std::sync::Arc;
 pub(super) use basic::{BasicAuth, Verdict};
 pub(super) use forward::{AuthRequest, Decision, Variation};
 use jwt::JwtCounters;
-pub(super) use jwt::{AcceptedToken, JwtAuth};
+pub(super) use jwt::{AcceptedToken, JwtAuth, RouteLimits};
+pub(super) use renewal::with_renewed_cookies;
 pub use threads::PasswordThreads;
 use tidegate_base::auth::api_keys::Revocations;
 use tidegate_base::auth::jwt::TokenCache;

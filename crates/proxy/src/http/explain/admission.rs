@@ -15,7 +15,7 @@ use crate::explain::report::{DryRun, Explanation, LimitUse};
 use crate::http::auth::{AcceptedToken, JwtAuth};
 use crate::http::error::{ProxyError, RequestReason};
 use crate::http::filter::Filter;
-use crate::http::filter::auth::bearer::token_error;
+use crate::http::filter::auth::bearer::{route_limits, token_error};
 use crate::http::filter::auth::principal::Authenticated;
 use crate::http::filter::auth::user_limits::failed_login_keys;
 use crate::http::oidc::{Endpoint, is_navigation};
@@ -193,7 +193,9 @@ fn check_token(
     request: &mut Request,
     run: &DryRun,
 ) -> Result<&'static str, TokenError> {
-    let key = request.head.with_head(|head| jwt.verify_api_key(head.fields, time::unix_ms()));
+    let limits = route_limits(request.route.as_deref(), request.client.ip());
+    let key =
+        request.head.with_head(|head| jwt.verify_api_key(head.fields, limits, time::unix_ms()));
     if let (Some(keys), Err(TokenError::UnknownApiKey)) = (jwt.api_keys(), &key) {
         match &keys.source {
             ApiKeySource::File(file) if run.is_substitute(&file.path) => {
@@ -217,7 +219,8 @@ fn check_token(
         Ok(token) => token,
         Err(error) => {
             let headers = &mut request.edits.added_headers;
-            jwt.preview_without_keys(&pending, is_unavailable, headers).unwrap_or(Err(error))?;
+            jwt.preview_without_keys(&pending, is_unavailable, limits, headers)
+                .unwrap_or(Err(error))?;
             return Ok("the issuer's keys are unavailable, so the signature is assumed valid");
         }
     };
@@ -231,7 +234,8 @@ fn authorize(
     token: Arc<AcceptedToken>,
     request: &mut Request,
 ) -> Result<(), TokenError> {
-    let result = jwt.authorize(&token, &mut request.edits.added_headers);
+    let limits = route_limits(request.route.as_deref(), request.client.ip());
+    let result = jwt.authorize(&token, limits, &mut request.edits.added_headers);
     request.auth.get_or_insert_default().token = Some(token);
     result
 }

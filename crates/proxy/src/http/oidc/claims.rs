@@ -9,7 +9,7 @@ const TOKEN_CLAIMS: [&str; 11] =
     ["aio", "at_hash", "c_hash", "exp", "iat", "jti", "nbf", "nonce", "rh", "s_hash", "uti"];
 
 /// The claims that mark `email` as verified: the standard one, and Entra's.
-const VERIFICATION_CLAIMS: [&str; 2] = ["email_verified", "xms_edov"];
+pub(in crate::http) const VERIFICATION_CLAIMS: [&str; 2] = ["email_verified", "xms_edov"];
 
 /// Claims up to this total size are all kept, so that a changed configuration finds them.
 const MAX_UNTRIMMED_BYTES: usize = 1500;
@@ -35,7 +35,7 @@ pub(super) fn without_null_flags(mut claims: Map<String, Value>) -> Map<String, 
 }
 
 /// Whether the issuer marks the `email` claim as verified.
-pub(in crate::http) fn has_verified_email(claims: &Map<String, Value>) -> bool {
+pub(super) fn has_verified_email(claims: &Map<String, Value>) -> bool {
     claims.contains_key("email") && email_verification(claims) == Some(true)
 }
 

@@ -22,7 +22,7 @@ mod token;
 
 pub use authorization::Callback;
 pub(super) use authorization::{PendingSignIn, State, route_tag, sign_out_url};
-pub(super) use claims::{email_verification, has_verified_email};
+pub(super) use claims::{VERIFICATION_CLAIMS, email_verification};
 pub(super) use client::{OidcClient, SignInError};
 pub(super) use counters::Event;
 pub(crate) use counters::OidcCounters;

@@ -55,7 +55,7 @@ impl FieldInputs {
         let Some(token) = request.token() else { return };
         self.verified.key_id = token.claims().key_id();
         for path in self.options.claims() {
-            if let Some(value) = token.claims().text(path) {
+            if let Some(value) = token.claims_for(path).and_then(|claims| claims.text(path)) {
                 self.verified.claims.push((Arc::clone(path), value.into_owned()));
             }
         }

@@ -133,3 +133,12 @@ async fn rate_limit_counts_each_user() {
         assert_eq!(statuses, [200, 200, 429], "{user}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn session_without_a_verified_email_is_not_counted_by_address() {
+    let limit = "rate_limit: { key: 'claim:email', limit: 100, window: 1d }";
+    let site = Site::start(&format!("{ANYONE}, {limit}")).await;
+    site.provider.set_user("bob", json!({ "email_verified": false }));
+    assert_page(&site.visit_as("bob"), 403, "as verified");
+    assert_status(&site.visit_as("alice"), 200);
+}

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use tidegate_base::auth::jwt::{Claims, VerifiedToken};
 
+use super::email::{EmailPolicy, is_email};
 use crate::http::oidc::OpenSession;
 
 /// A token that authenticates a request.
@@ -18,6 +19,7 @@ pub(super) enum Credential {
     Jwt {
         token: Arc<VerifiedToken>,
         issuer: usize,
+        email: EmailPolicy,
     },
     ApiKey(Claims),
     Session(Arc<OpenSession>),
@@ -30,11 +32,28 @@ impl AcceptedToken {
         Arc::new(AcceptedToken { credential, user_prefix, prefixed_user })
     }
 
+    /// All claims, including an unverified `email`.
     pub(in crate::http) fn claims(&self) -> &Claims {
         match &self.credential {
             Credential::Jwt { token, .. } => token.claims(),
             Credential::ApiKey(claims) => claims,
             Credential::Session(session) => &session.claims,
+        }
+    }
+
+    /// The claims from which to read `path`, or `None` if that claim is withheld.
+    pub(in crate::http) fn claims_for(&self, path: &str) -> Option<&Claims> {
+        (!self.withholds(path)).then(|| self.claims())
+    }
+
+    /// Whether `path` selects an unverified `email`, which nothing may use.
+    pub(in crate::http) fn withholds(&self, path: &str) -> bool {
+        match &self.credential {
+            Credential::Jwt { token, email, .. } => email.withholds(token.claims(), path),
+            Credential::ApiKey(claims) => {
+                EmailPolicy::UnlessMarkedUnverified.withholds(claims, path)
+            }
+            Credential::Session(session) => session.has_unverified_email && is_email(path),
         }
     }
 

@@ -3,7 +3,9 @@
 
 mod accepted;
 mod counters;
+mod email;
 mod location;
+mod route_limits;
 mod throttle;
 
 use std::net::IpAddr;
@@ -12,8 +14,10 @@ use std::sync::Arc;
 pub(in crate::http) use accepted::AcceptedToken;
 use accepted::Credential;
 pub(super) use counters::JwtCounters;
+use email::EmailPolicy;
 use location::find_token;
 use parking_lot::Mutex;
+pub(in crate::http) use route_limits::RouteLimits;
 use throttle::SignatureThrottle;
 use tidegate_base::auth::api_keys::{KeyTable, Revocations};
 use tidegate_base::auth::jwt::{
@@ -24,7 +28,7 @@ use tidegate_http::message::Field;
 use tidegate_http::message::header_list::HeaderList;
 use tidegate_http::message::sink::FieldSink as _;
 
-use crate::http::oidc::{OidcClient, OpenSession, email_verification, has_verified_email};
+use crate::http::oidc::{OidcClient, OpenSession};
 use crate::jwt_keys::{KeyRegistry, KeySource, KeySourcePlan};
 use crate::plan::jwt_plan::{ApiKeySource, ApiKeysPlan, JwtPlan, TokenLocation};
 
@@ -36,6 +40,8 @@ pub(in crate::http) struct JwtAuth {
     plan: JwtPlan,
     /// The keys of each issuer of `plan`.
     keys: Vec<KeySource>,
+    /// When the `email` of each issuer of `plan` counts.
+    email_policies: Vec<EmailPolicy>,
     /// The API keys, if they come from a store.
     stored_keys: Option<Arc<KeyTable>>,
     /// The distinct token locations of all issuers.
@@ -76,7 +82,10 @@ impl JwtAuth {
             ApiKeySource::Store(name) => Some(registry.stores.table(name)),
             ApiKeySource::File(_) => None,
         });
+        let issuers = plan.issuers.iter();
+        let email_policies = issuers.map(|issuer| EmailPolicy::of(issuer, plan.oidc.as_deref()));
         JwtAuth {
+            email_policies: email_policies.collect(),
             plan: plan.clone(),
             oidc,
             stored_keys,
@@ -99,11 +108,12 @@ impl JwtAuth {
     pub(in crate::http) fn accept_known(
         &self,
         fields: &[Field<'_>],
+        limits: RouteLimits<'_>,
         now_ms: u64,
     ) -> Option<Arc<AcceptedToken>> {
         let text = find_token(&self.locations, fields).ok()?;
         if text.len() <= MAX_EARLY_KEY_LEN
-            && let Some(key) = self.look_up_api_key(text, fields, now_ms).ok()?
+            && let Some(key) = self.look_up_api_key(text, fields, limits, now_ms).ok()?
         {
             return Some(key);
         }
@@ -143,9 +153,10 @@ impl JwtAuth {
     pub(in crate::http) fn verify_api_key(
         &self,
         fields: &[Field<'_>],
+        limits: RouteLimits<'_>,
         now_ms: u64,
     ) -> Result<Option<Arc<AcceptedToken>>, TokenError> {
-        self.look_up_api_key(find_token(&self.locations, fields)?, fields, now_ms)
+        self.look_up_api_key(find_token(&self.locations, fields)?, fields, limits, now_ms)
     }
 
     /// Like [`Self::verify_api_key`], for the token `text` that was found in `fields`.
@@ -153,6 +164,7 @@ impl JwtAuth {
         &self,
         text: &[u8],
         fields: &[Field<'_>],
+        limits: RouteLimits<'_>,
         now_ms: u64,
     ) -> Result<Option<Arc<AcceptedToken>>, TokenError> {
         let Some(plan) = &self.plan.api_keys else { return Ok(None) };
@@ -181,7 +193,18 @@ impl JwtAuth {
         if claims.is_expired(now_ms) {
             return Err(TokenError::ExpiredApiKey);
         }
+        if claims.inactive_marks().any(|name| !self.uses_key_claim(plan, limits, name)) {
+            return Err(TokenError::InactiveApiKey);
+        }
         Ok(Some(AcceptedToken::new(Credential::ApiKey(claims), plan.user_prefix.clone())))
+    }
+
+    /// Whether the route or its backends decide what the API key's claim `name` means.
+    fn uses_key_claim(&self, keys: &ApiKeysPlan, limits: RouteLimits<'_>, name: &str) -> bool {
+        let required = self.plan.required_claims.iter().map(|claim| claim.path.as_str());
+        let forwarded = keys.claim_headers.iter().map(|(_, path)| path.as_str());
+        required.chain(forwarded).any(|path| path.eq_ignore_ascii_case(name))
+            || limits.used_claims().any(|path| path.eq_ignore_ascii_case(name))
     }
 
     /// Parses the request's token, and runs every check that needs no key.
@@ -230,10 +253,12 @@ impl JwtAuth {
         result
     }
 
-    /// Checks `require_claims`, and adds the issuer's `claim_headers` to `backend_headers`.
+    /// Checks `require_claims` and the keys of `limits`, and adds the issuer's `claim_headers` to
+    /// `backend_headers`.
     pub(in crate::http) fn authorize(
         &self,
         token: &AcceptedToken,
+        limits: RouteLimits<'_>,
         backend_headers: &mut HeaderList,
     ) -> Result<(), TokenError> {
         let claim_headers = match (&token.credential, &self.plan.api_keys, &self.plan.oidc) {
@@ -245,7 +270,8 @@ impl JwtAuth {
             }
             (Credential::Session(_), ..) => return Err(TokenError::InsufficientClaims),
         };
-        self.authorize_claims(token.claims(), claim_headers, backend_headers)
+        let is_withheld = |path: &str| token.withholds(path);
+        self.authorize_claims(token.claims(), is_withheld, limits, claim_headers, backend_headers)
     }
 
     /// Predicts the result of [`Self::authorize`] if the signature is valid, for `tidegate explain`.
@@ -254,16 +280,15 @@ impl JwtAuth {
         &self,
         pending: &PendingToken,
         is_unavailable: impl Fn(&KeySourcePlan) -> bool,
+        limits: RouteLimits<'_>,
         backend_headers: &mut HeaderList,
     ) -> Option<Result<(), TokenError>> {
         let mut issuers = pending.issuers.iter().copied();
         let issuer = issuers.find(|&issuer| is_unavailable(&self.plan.issuers[issuer].keys))?;
         let claim_headers = &self.plan.issuers[issuer].claim_headers;
-        Some(self.authorize_claims(
-            pending.token.untrusted_claims(),
-            claim_headers,
-            backend_headers,
-        ))
+        let claims = pending.token.untrusted_claims();
+        let is_withheld = |path: &str| self.email_policies[issuer].withholds(claims, path);
+        Some(self.authorize_claims(claims, is_withheld, limits, claim_headers, backend_headers))
     }
 
     /// Whether the token that the request presents is in the header for API keys.
@@ -272,10 +297,12 @@ impl JwtAuth {
             || find_token(std::slice::from_ref(&plan.location), fields).is_ok()
     }
 
-    /// Checks the route's required claims, and adds the `claim_headers` to `backend_headers`.
+    /// Checks the claims that the route needs, and adds the `claim_headers` to `backend_headers`.
     fn authorize_claims(
         &self,
         claims: &Claims,
+        is_withheld: impl Fn(&str) -> bool,
+        limits: RouteLimits<'_>,
         claim_headers: &[(String, ClaimPath)],
         backend_headers: &mut HeaderList,
     ) -> Result<(), TokenError> {
@@ -283,34 +310,17 @@ impl JwtAuth {
         if !required_claims.iter().all(|required| required.is_met(claims)) {
             return Err(TokenError::InsufficientClaims);
         }
-        let requires_email = required_claims.iter().any(|claim| claim.path.as_str() == "email");
-        if requires_email && !self.email_meets_requirements(claims) {
+        if required_claims.iter().any(|claim| is_withheld(claim.path.as_str()))
+            || limits.enforced_keys().any(&is_withheld)
+        {
             return Err(TokenError::UnverifiedEmail);
         }
-        for (name, path) in claim_headers {
-            if path.as_str() == "email" && self.sign_in_accepts_email(claims) == Some(false) {
-                continue;
-            }
+        for (name, path) in claim_headers.iter().filter(|(_, path)| !is_withheld(path.as_str())) {
             if let Some(value) = claims.header_value(path.as_str()) {
                 backend_headers.add(name, value.as_bytes());
             }
         }
         Ok(())
-    }
-
-    /// Whether the `email` in `claims` can meet `require_claims`. Many access tokens have no
-    /// verification flag, so only the sign-in provider must send one.
-    fn email_meets_requirements(&self, claims: &Claims) -> bool {
-        let verdict = self.sign_in_accepts_email(claims);
-        verdict.or_else(|| email_verification(claims.as_object())).unwrap_or(true)
-    }
-
-    /// Whether sign-in accepts the `email` in `claims`, or `None` if they are not from the sign-in
-    /// provider. Its tokens follow the rule for its sessions, because a user can obtain either.
-    fn sign_in_accepts_email(&self, claims: &Claims) -> Option<bool> {
-        let client = &self.plan.oidc.as_ref()?.client;
-        let is_provider = client.is_provider(claims.issuer()?);
-        is_provider.then(|| client.trusts_email || has_verified_email(claims.as_object()))
     }
 
     /// Checks `claims` against the policy of `issuer`, and that the token is in one of its locations.
@@ -369,6 +379,7 @@ impl JwtAuth {
 
     fn accept(&self, token: Arc<VerifiedToken>, issuer: usize) -> Arc<AcceptedToken> {
         let user_prefix = self.plan.issuers[issuer].user_prefix.clone();
-        AcceptedToken::new(Credential::Jwt { token, issuer }, user_prefix)
+        let email = self.email_policies[issuer];
+        AcceptedToken::new(Credential::Jwt { token, issuer, email }, user_prefix)
     }
 }

@@ -1,5 +1,7 @@
 //! Authenticates a request by its JWT or API key, and explains a rejection as RFC 6750 specifies.
 
+use std::net::IpAddr;
+
 use tidegate_base::auth::jwt::TokenError;
 use tidegate_base::common::time;
 use tidegate_http::message::encode;
@@ -7,11 +9,12 @@ use tidegate_http::message::field_name::names_equal;
 use tidegate_http::message::sink::FieldSink as _;
 
 use super::oidc;
-use crate::http::auth::JwtAuth;
+use crate::http::auth::{JwtAuth, RouteLimits};
 use crate::http::error::{ProxyError, RequestReason};
 use crate::http::filter::context::RequestContext;
 use crate::http::filter::response::Response;
 use crate::http::response::reply::Reply;
+use crate::http::route::Route;
 
 /// Verifies the request's token, and then authorizes the request.
 pub(super) async fn authenticate(jwt: &JwtAuth, cx: &mut RequestContext<'_>) -> Result<(), Reply> {
@@ -28,7 +31,8 @@ pub(super) fn authorize(jwt: &JwtAuth, cx: &mut RequestContext<'_>) -> Result<()
     if let Some(user) = token.user() {
         cx.record.set_user(user);
     }
-    let result = jwt.authorize(token, &mut request.edits.added_headers);
+    let limits = route_limits(request.route.as_deref(), request.client.ip());
+    let result = jwt.authorize(token, limits, &mut request.edits.added_headers);
     cx.record.set_authentication(request);
     result.map_err(|error| match (&jwt.oidc, token.session()) {
         (Some(client), Some(session)) => {
@@ -36,6 +40,14 @@ pub(super) fn authorize(jwt: &JwtAuth, cx: &mut RequestContext<'_>) -> Result<()
         }
         _ => reject(jwt, error),
     })
+}
+
+/// The rate limits of a request from `client` on `route`.
+pub(in crate::http) fn route_limits(route: Option<&Route>, client: IpAddr) -> RouteLimits<'_> {
+    RouteLimits {
+        limits: route.map(|route| route.parts.limits.as_slice()).unwrap_or_default(),
+        client,
+    }
 }
 
 /// Adds `WWW-Authenticate` if `response` rejects the request's token.
@@ -67,14 +79,16 @@ pub(super) fn add_challenge(realm: &str, response: &mut Response<'_>) {
 /// Verifies an API key or JWT that is not yet accepted, and stores it in the request. A
 /// client that has sent too many bad signatures gets 429 without a signature check.
 async fn verify(jwt: &JwtAuth, cx: &mut RequestContext<'_>) -> Result<(), Reply> {
-    let key = cx.request.head.with_head(|head| jwt.verify_api_key(head.fields, time::unix_ms()));
+    let client = cx.request.client.ip();
+    let limits = route_limits(cx.request.route.as_deref(), client);
+    let key =
+        cx.request.head.with_head(|head| jwt.verify_api_key(head.fields, limits, time::unix_ms()));
     if let Some(key) = key.map_err(|error| reject(jwt, error))? {
         cx.request.auth.get_or_insert_default().token = Some(key);
         return Ok(());
     }
     let pending = cx.request.head.with_head(|head| jwt.parse(head.fields, time::unix_ms()));
     let pending = pending.map_err(|error| reject(jwt, error))?;
-    let client = cx.request.client.ip();
     if jwt.is_throttled(client) && !is_exempt(cx) {
         return Err(ProxyError::client(429, RequestReason::AuthBusy).with_retry_after(1).into());
     }

@@ -70,7 +70,8 @@ impl AuthFilter {
         let is_exempt = self.plan.allow_preflight
             && is_browser_preflight(cx.head)
             && !jwt.is_some_and(|jwt| jwt.has_token(cx.head.fields));
-        let token = jwt.and_then(|jwt| jwt.accept_known(cx.head.fields, time::unix_ms()));
+        let limits = bearer::route_limits(Some(cx.route), cx.origin.client);
+        let token = jwt.and_then(|jwt| jwt.accept_known(cx.head.fields, limits, time::unix_ms()));
         let is_basic = matches!(self.plan.by, AuthMethod::Basic { .. });
         let credentials = if is_basic { parse_credentials(cx.head.fields) } else { None };
         request.auth =
@@ -192,7 +193,7 @@ async fn query_auth_service(
     };
     let decision = subrequest.send(pool, cx.timer, deadline);
     let decision = cx.client.watch().run_until_disconnect(decision).await;
-    match decision.unwrap_or(Err(ProxyError::CLIENT_GONE))? {
+    match decision.unwrap_or_else(|| Decision::failed(ProxyError::CLIENT_GONE)) {
         Decision::Allow { backend_headers, client_headers, user, plan_headers } => {
             cx.request.edits.added_headers.add_all(backend_headers.iter());
             cx.record.set_authentication(cx.request);
@@ -212,6 +213,10 @@ async fn query_auth_service(
                 sign_in::redirect(url, &mut denial, &request.head, &request.template_values(None));
             }
             Err(denial_reply(denial, cx.request))
+        }
+        Decision::Failed { error, client_headers } => {
+            cx.request.auth.get_or_insert_default().client_headers = client_headers;
+            Err(error.into())
         }
     }
 }

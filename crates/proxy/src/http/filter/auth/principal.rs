@@ -21,7 +21,7 @@ impl Principal for Authenticated<'_> {
             return self.forwarded_user.or_else(|| self.request.user()).map(Cow::Borrowed);
         };
         let token = self.request.token()?;
-        let value = token.claims().text(path)?;
+        let value = token.claims_for(path)?.text(path)?;
         // Equal values from different issuers must not share a quota.
         Some(match token.user_prefix() {
             "" => value,
@@ -29,12 +29,17 @@ impl Principal for Authenticated<'_> {
         })
     }
 
+    fn withholds(&self, claim: &str) -> bool {
+        self.request.token().is_some_and(|token| token.withholds(claim))
+    }
+
     /// Whether the token claim or the auth service header that `source` names lists the quota
     /// `plan`.
     fn has_plan(&self, source: &PlanSource, plan: &str) -> bool {
         match source {
             PlanSource::Claim(path) => {
-                self.request.token().is_some_and(|token| token.claims().contains(path, plan))
+                let claims = self.request.token().and_then(|token| token.claims_for(path));
+                claims.is_some_and(|claims| claims.contains(path, plan))
             }
             PlanSource::AuthHeader(_) => {
                 let fields = self.request.auth.iter().flat_map(|auth| auth.plan_headers.iter());
