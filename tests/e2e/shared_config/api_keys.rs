@@ -178,3 +178,19 @@ fn assert_statuses(site: &Site, expected: [u16; 2]) {
         assert_eq!(statuses, expected, "lb{}", index + 1);
     }
 }
+
+#[test]
+#[ignore = "needs root"]
+fn apply_renames_users_only_with_a_stated_prefix_and_a_rollback_can_undo_that() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let site = Site::start(1);
+    write_keys(&site, &["acme"]);
+    let apply = |auth: &str| {
+        site.write("api.yaml", &rules(81, auth));
+        site.nodes[0].run("apply api.yaml")
+    };
+    apply(AUTH).expect(true, &[]);
+    apply(&AUTH.replace("file:", "user_prefix: 'key#', file:")).expect(true, &[]);
+    apply(AUTH).expect(false, &["`user_prefix: \"key#\"`"]);
+    site.nodes[0].run("config rollback").expect(true, &[]);
+}

@@ -29,4 +29,5 @@ pub(crate) mod shared_config;
 pub(crate) mod snapshots;
 pub(crate) mod summary;
 pub(crate) mod usage_ids;
+pub(crate) mod user_names;
 pub(crate) mod warnings;

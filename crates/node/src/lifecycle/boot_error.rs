@@ -69,6 +69,9 @@ pub enum BootError {
     /// The host cannot run the kernel rules. Each line has a cause and its fix.
     #[error("{0}")]
     KernelForwarding(String),
+    /// The plan gives existing users other names, without stating their prefix.
+    #[error("{0}")]
+    RenamedUsers(String),
     /// Building the rules.
     #[error(transparent)]
     Build(#[from] build::BuildError),

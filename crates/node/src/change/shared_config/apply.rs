@@ -25,6 +25,7 @@ use super::proposer::{Poll, Proposal};
 use super::removal::check_removals;
 use super::report::{self, Differences, Recorder};
 use super::restored_access::check_access;
+use crate::change::user_names::check_user_names;
 use crate::services::readiness::FirstChange;
 
 const LOG_TARGET: &str = "tidegate::node::shared_config::apply";
@@ -108,14 +109,16 @@ impl Replicator {
         let comparison = run_blocking(move || {
             let removal = if may_remove { None } else { check_removals(&base, &plan).err() };
             let allow_removal = options.allow_removal || removal.is_some();
-            let access = match restores {
+            let users = match restores {
                 Some(revision) if !options.restore_files => {
                     let options = ChangeOptions { allow_removal, ..options };
                     check_access(&base, &plan, revision, options).err()
                 }
-                _ => None,
+                // A rollback returns to earlier names, and cannot state their prefix.
+                Some(_) => None,
+                None => check_user_names(&base, &plan).err(),
             };
-            let objection = access.into_iter().chain(removal).reduce(join_errors);
+            let objection = users.into_iter().chain(removal).reduce(join_errors);
             Ok((Differences::between(&base, &plan), objection))
         });
         let (changes, objection) = comparison.await.map_err(CommandError::Conflict)?;

@@ -113,6 +113,7 @@ pub(super) fn services(
         Box::new(features.expiry.clone()),
         Box::new(features.notifier.clone()),
         Box::new(serving.fallbacks.clone()),
+        Box::new(serving.user_names.clone()),
         Box::new(features.quic_resets.clone()),
         Box::new(stores.lockouts.clone()),
         Box::new(stores.last_backup.clone()),

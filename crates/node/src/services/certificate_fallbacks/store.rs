@@ -1,10 +1,10 @@
 //! Saves the certificates that the next process may need as fallbacks.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-use std::{fs, io};
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -95,15 +95,8 @@ impl StateSource for FallbackStore {
     fn write(&self, dir: &Path) -> io::Result<SaveOutcome> {
         let mut saved = to_saved(&self.configured.lock());
         saved.extend(self.export());
-        let path = FALLBACK_CERTIFICATES.path(dir);
-        if !saved.is_empty() {
-            return json::save(dir, &FALLBACK_CERTIFICATES, &saved).map(|()| SaveOutcome::Written);
-        }
         // The file contains private keys, so it exists only while it is needed.
-        if path.exists() {
-            fs::remove_file(path)?;
-        }
-        Ok(SaveOutcome::NothingToSave)
+        json::save_or_remove(dir, &FALLBACK_CERTIFICATES, &saved)
     }
 
     fn has_unmarked_changes(&self, _dir: &Path) -> bool {

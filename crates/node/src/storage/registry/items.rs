@@ -25,6 +25,7 @@ pub const ITEMS: &[Item] = &[
     REVOKED_KEYS_SPARE,
     DISCOVERY,
     JWT_KEYS,
+    USER_PREFIXES,
     ROTATED_KEYS,
     QUIC_SECRET,
     SESSION_SECRET,
@@ -241,6 +242,16 @@ pub const DISCOVERY: Item = Item {
 pub const JWT_KEYS: Item = Item {
     name: "jwks.json",
     contents: "the keys of JWT issuers",
+    scope: Scope::Cluster,
+    repair: Repair::Monitor,
+    damage: Damage::Discard,
+    backup: Backup::Omit,
+};
+
+/// Describes the rules that last ran. A restored node starts with the rules of its backup.
+pub const USER_PREFIXES: Item = Item {
+    name: "user-prefixes.json",
+    contents: "the prefixes of user names",
     scope: Scope::Cluster,
     repair: Repair::Monitor,
     damage: Damage::Discard,

@@ -1,7 +1,7 @@
 //! JSON files in `state_dir` that contain one list.
 
-use std::io;
 use std::path::Path;
+use std::{fs, io};
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -9,6 +9,7 @@ use tidegate_base::common::file;
 use tidegate_base::common::whole_file::{self, Access};
 use tidegate_cluster::state::set_aside;
 
+use super::SaveOutcome;
 use crate::storage::registry::{Damage, Item};
 
 const LOG_TARGET: &str = "tidegate::node::state_file::json";
@@ -32,6 +33,21 @@ pub(crate) fn read<T: DeserializeOwned>(dir: &Path, item: &Item) -> io::Result<V
 pub(crate) fn save<T: Serialize>(dir: &Path, item: &Item, list: &[T]) -> io::Result<()> {
     super::create_dir(dir)?;
     whole_file::replace(&item.path(dir), &serde_json::to_vec(list)?, Access::PRIVATE)
+}
+
+/// Saves the list, or removes its file if the list is empty.
+pub(crate) fn save_or_remove<T: Serialize>(
+    dir: &Path,
+    item: &Item,
+    list: &[T],
+) -> io::Result<SaveOutcome> {
+    if !list.is_empty() {
+        return save(dir, item, list).map(|()| SaveOutcome::Written);
+    }
+    if item.path(dir).exists() {
+        fs::remove_file(item.path(dir))?;
+    }
+    Ok(SaveOutcome::NothingToSave)
 }
 
 fn handle_damage(path: &Path, damage: Damage, error: &io::Error) {

@@ -1,0 +1,96 @@
+//! Rejects a configuration file that would rename existing users. The prefixes of their names are
+//! saved, so that a restart or an upgrade with an edited file is checked like a reload.
+
+mod prefixes;
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tidegate_config::Plan;
+
+pub(crate) use self::prefixes::check_user_names;
+use self::prefixes::{RuleUsers, check, users_of};
+use crate::lifecycle::boot_error::BootError;
+use crate::services::{Drain, Hook, Prepare, Reload, Reloadable, Service, done};
+use crate::storage::registry::{Item, USER_PREFIXES};
+use crate::storage::state_file::{SaveOutcome, SavePolicy, StateFile, StateSource, json};
+
+const POLICY: SavePolicy = SavePolicy {
+    failure_message: "cannot save the prefixes of user names",
+    min_interval: Duration::from_millis(100),
+    poll_interval: None,
+    retry_delay: Duration::from_secs(10),
+    wait_timeout: Duration::from_secs(2),
+};
+
+/// Remembers how the latest rules name their users.
+pub(crate) struct UserNames {
+    file: Arc<StateFile<CurrentUsers>>,
+    /// The coordinator of an apply checks shared rules, because every node must follow a revision.
+    is_shared: bool,
+}
+
+struct CurrentUsers(Mutex<Vec<RuleUsers>>);
+
+impl UserNames {
+    pub(crate) fn open(boot_plan: &Plan) -> Self {
+        let dir = boot_plan.acme.state_dir.clone();
+        let saved = dir.as_ref().map(|dir| json::load(dir, &USER_PREFIXES)).unwrap_or_default();
+        UserNames {
+            file: StateFile::new(dir, POLICY, CurrentUsers(Mutex::new(saved))),
+            is_shared: boot_plan.cluster.as_ref().is_some_and(|cluster| cluster.shared_config),
+        }
+    }
+}
+
+impl Reloadable for Arc<UserNames> {
+    fn prepare(&self, plan: &Plan, step: Prepare) -> Result<(), BootError> {
+        let current = self.file.source().0.lock();
+        if step != Prepare::Validate || self.is_shared || current.is_empty() {
+            return Ok(());
+        }
+        check(&current, &users_of(plan)).map_err(BootError::RenamedUsers)
+    }
+
+    fn reload<'a>(&'a self, plan: &'a Plan, step: Reload) -> Hook<'a> {
+        if step == Reload::Release {
+            let (users, mut current) = (users_of(plan), self.file.source().0.lock());
+            if *current != users {
+                *current = users;
+                self.file.mark_changed();
+            }
+        }
+        done()
+    }
+}
+
+impl Service for Arc<UserNames> {
+    fn drain<'a>(&'a self, step: Drain) -> Hook<'a> {
+        if step == Drain::Closed {
+            return Box::pin(self.file.flush());
+        }
+        done()
+    }
+
+    fn state_file(&self) -> Option<Arc<StateFile>> {
+        Some(self.file.clone())
+    }
+}
+
+impl StateSource for CurrentUsers {
+    fn items(&self) -> &'static [Item] {
+        &[USER_PREFIXES]
+    }
+
+    fn write(&self, dir: &Path) -> io::Result<SaveOutcome> {
+        let users = self.0.lock().clone();
+        json::save_or_remove(dir, &USER_PREFIXES, &users)
+    }
+
+    fn has_unmarked_changes(&self, _dir: &Path) -> bool {
+        false
+    }
+}
