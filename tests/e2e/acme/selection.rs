@@ -13,20 +13,30 @@ use super::ca::{Ca, CaOptions};
 use super::client::provider;
 use super::front::NEW_ORDER;
 use super::scenario;
-use super::site::{REDIRECT, Site, rules, wait_for};
+use super::site::{REDIRECT, Site, rules, served, wait_for};
+
+/// Writes an expired certificate for `a.test`, and returns the setting that serves it.
+fn expired_file(site: &Site) -> String {
+    let (mut expired, key) =
+        (CertificateParams::new(["a.test".to_owned()]).unwrap(), KeyPair::generate().unwrap());
+    expired.not_after = date_time_ymd(2020, 1, 1);
+    let pem = expired.self_signed(&key).unwrap().pem() + &key.serialize_pem();
+    format!("cert: {:?}", site.write("old.pem", &pem))
+}
 
 #[test]
 #[ignore = "needs root and Pebble"]
-fn expired_file_does_not_hide_the_certificate() {
+fn expired_file_neither_hides_nor_replaces_the_certificate() {
     scenario(&[], || {
         let (mut site, ca) = (Site::new(1), Ca::start(&CaOptions::default()));
-        let (mut expired, key) =
-            (CertificateParams::new(["a.test".to_owned()]).unwrap(), KeyPair::generate().unwrap());
-        expired.not_after = date_time_ymd(2020, 1, 1);
-        let file = site
-            .write("old.pem", &(expired.self_signed(&key).unwrap().pem() + &key.serialize_pem()));
-        site.start(&rules(&format!("cert: {file:?}, {}", ca.section(&["a.test"], "")), REDIRECT));
-        site.wait_for_certificate(&ca, "a.test");
+        let file = expired_file(&site);
+        site.start(&rules(&format!("{file}, {}", ca.section(&["a.test"], "")), REDIRECT));
+        let serial = site.wait_for_certificate(&ca, "a.test");
+        site.reload(&rules(&file, REDIRECT));
+        wait_for("the fallback is listed", || {
+            site.run(0, "certificates").contains("fallback").then_some(())
+        });
+        assert_eq!(served(0, &ca, "a.test"), Some(serial));
     });
 }
 

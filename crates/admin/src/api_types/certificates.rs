@@ -63,6 +63,10 @@ pub struct Certificate {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, schemars(with = "OnDemandUse"))]
     pub on_demand: Option<OnDemandUse>,
+    /// True for an earlier certificate that is served until its replacement is valid, and for an
+    /// ACME name that is served with such a certificate instead of a placeholder.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub fallback: bool,
 }
 
 /// The facts that decide whether an on-demand name is renewed.

@@ -11,7 +11,7 @@ const expired = (c) => c.expires_s !== null && isPast(c.expires_s);
 const remaining = (c) => (expired(c) ? `expired ${ago(c.expires_s)} ago` : until(c.expires_s));
 
 export function certificateLevel(c) {
-  if (expired(c) || (c.state === "placeholder" && c.error)) return "bad";
+  if (expired(c) || (c.state === "placeholder" && c.error && !c.fallback)) return "bad";
   return c.trouble || c.warning || c.error || c.state === "placeholder" ? "warn" : "";
 }
 
@@ -33,7 +33,7 @@ export const acmeColumns = [
   { name: "ACME name", title: "The name from tls.acme.domains or from a route. Hover over a name to see its CA", cell: text((c) => c.name, (c) => c.location) },
   { name: "Rules", title: "The rules that serve the name", cell: text((c) => shortList(c.rules)) },
   { name: "State", title: "A name is served with a self-signed certificate until the CA issues one",
-    cell: text((c) => (c.state === "placeholder" ? "self-signed" : c.state.replaceAll("_", " "))) },
+    cell: text((c) => (c.fallback ? "pending" : c.state === "placeholder" ? "self-signed" : c.state.replaceAll("_", " "))) },
   { name: "Expires in", number: true, title: "Remaining validity", cell: text(remaining, (c) => c.expires) },
   { name: "Renewal", title: "When the next order starts", cell: text(nextOrder, (c) => c.next_renewal) },
   { name: "Problem", wide: true, title: "The latest error from the CA, or a warning about the validity period", cell: message(acmeProblem, (c) => c.error?.at) },

@@ -284,7 +284,7 @@ operations! {
         { body: Some("RenewRequest") }
         |input| CommandKind::Renew.parse_command(input.body);
 
-    /// Delete an on-demand certificate on all nodes
+    /// Delete an on-demand certificate on all nodes, or a fallback on this node
     DeleteCertificate(Command) -> Done: Change "/api/v1/certificates/delete"
         { body: Some("RenewRequest") }
         |input| CommandKind::DeleteCertificate.parse_command(input.body);

@@ -75,6 +75,7 @@ fn row(certificate: &Certificate, now: f64) -> Vec<String> {
     };
     let source = match certificate.source {
         CertificateSource::Acme => "ACME",
+        CertificateSource::File if certificate.fallback => "fallback",
         CertificateSource::File => "file",
         CertificateSource::CaFile => "CA file",
     };
@@ -82,8 +83,9 @@ fn row(certificate: &Certificate, now: f64) -> Vec<String> {
         Some(usage) => format!("{} ago", humanize::seconds((now - usage.last_used_s).max(0.0))),
         None => "-".to_owned(),
     };
-    // An on-demand name has no self-signed placeholder.
-    let is_pending = certificate.on_demand.is_some() && certificate.serial.is_none();
+    // These names have no self-signed placeholder.
+    let is_pending =
+        (certificate.on_demand.is_some() || certificate.fallback) && certificate.serial.is_none();
     let state = if is_pending { "pending" } else { certificate.state.label() };
     vec![
         certificate.name.clone(),

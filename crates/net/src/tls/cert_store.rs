@@ -28,7 +28,7 @@ pub(super) struct CertificateStore {
 #[derive(Debug, Default)]
 struct Indexes {
     files: NameIndex,
-    /// Earlier certificates, which stand in for files that have expired or are not valid yet.
+    /// Earlier certificates, which stand in for invalid files and for pending ACME certificates.
     fallbacks: NameIndex,
     managed: ManagedIndex,
 }
@@ -92,9 +92,16 @@ impl CertificateStore {
                         .or_else(|| managed.wildcard.get(suffix?)?.issued(min_expiry_ms))
                 };
                 // Prefer a valid certificate, then one that is out of date, and then a placeholder.
+                let fallback = |candidates: &[Arc<Certificate>]| {
+                    if self.has_valid_on_demand(&name, now_ms) {
+                        None
+                    } else {
+                        from_files(candidates, now_ms)
+                    }
+                };
                 matching(now_ms)
-                    .or_else(|| from_files(fallbacks.exact.get(&name)?, now_ms))
-                    .or_else(|| from_files(fallbacks.wildcard.get(suffix?)?, now_ms))
+                    .or_else(|| fallback(fallbacks.exact.get(&name)?))
+                    .or_else(|| fallback(fallbacks.wildcard.get(suffix?)?))
                     .or_else(|| self.on_demand_certificate(&name))
                     .or_else(|| matching(IGNORE_DATES))
                     .or_else(|| managed.exact.get(&name)?.current())
@@ -145,6 +152,10 @@ impl CertificateStore {
         }
         let mut matching = files.matching(name).chain(fallbacks.matching(name));
         !matching.any(|file| file.is_valid_at(now_ms))
+    }
+
+    fn has_valid_on_demand(&self, name: &str, now_ms: u64) -> bool {
+        self.on_demand.load().as_deref().is_some_and(|on_demand| on_demand.covers(name, now_ms))
     }
 
     fn on_demand_certificate(&self, name: &str) -> Option<Arc<CertifiedKey>> {

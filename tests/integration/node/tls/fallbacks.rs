@@ -1,4 +1,4 @@
-//! A certificate that has expired or is not valid yet does not replace a valid one.
+//! A certificate that has expired, is not valid yet or has not been issued does not replace a valid one.
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -6,10 +6,14 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use rcgen::date_time_ymd;
+use serde_json::json;
+use tidegate_admin::api::commands::CommandKind;
+use tidegate_admin::api_types::{Certificates, Status};
+use tidegate_admin::client::Client;
 use tidegate_node::ReloadOutcome;
 use tokio::time::{sleep, timeout};
 
-use crate::node::world::{TestNode, unique_host, wait_until, web_rule};
+use crate::node::world::{TestNode, unique_host, wait_until, wait_until_released, web_rule};
 use crate::support::TEST_TIMEOUT;
 use crate::support::tls::{TLS13, TestCa, TestCert, connect};
 
@@ -86,4 +90,62 @@ async fn expired_certificate_does_not_replace_a_valid_one_at_startup() {
         })
         .await;
     }
+}
+
+/// A rule whose CA never responds.
+fn acme_rule(host: Ipv4Addr, names: &str) -> String {
+    let acme = format!("acme: {{ {names}, directory: 'https://{host}:14000/dir' }}");
+    rule(host, &[]).replace("certificates: []", &acme)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn name_keeps_its_certificate_until_acme_issues_one_or_it_is_deleted() {
+    let (ca, host, state) = (TestCa::new(), unique_host(), tempfile::tempdir().unwrap());
+    let with_state = |rule: String| format!("state_dir: {:?}\n{rule}", state.path());
+    let old = ca.issue(&["a.test", "b.test", "removed.test", "*.shop.test"]);
+    let server = TestNode::start(host, &with_state(rule(host, &[&old]))).await;
+    let config = with_state(acme_rule(host, "domains: [a.test, b.test, www.shop.test]"));
+    assert_eq!(server.reload(&config).await, ReloadOutcome::Applied);
+    for (name, is_kept) in [
+        ("a.test", true),
+        ("www.shop.test", true),
+        ("removed.test", false),
+        ("other.shop.test", false),
+    ] {
+        assert_eq!(serves(&server, &ca, name, &old).await, is_kept, "{name}");
+    }
+    let status: Status = server.get_json("/api/v1/status").await;
+    assert_eq!(status.acme.unwrap().placeholders, 0);
+
+    let client = Client::new(server.address(9900).to_string().parse().unwrap(), None);
+    client.run_command(CommandKind::DeleteCertificate, &json!({ "name": "b.test" })).await.unwrap();
+    assert!(!serves(&server, &ca, "b.test", &old).await);
+    drop(server);
+    wait_until_released(host, state.path()).await;
+    let server = TestNode::start(host, &config).await;
+    assert!(serves(&server, &ca, "a.test", &old).await);
+    assert!(!serves(&server, &ca, "b.test", &old).await);
+
+    let issued = ca.issue(&["a.test"]);
+    server.node.managed_certificates().install("a.test", issued.certified_key());
+    assert!(serves(&server, &ca, "a.test", &issued).await);
+    let list: Certificates = server.get_json("/api/v1/certificates").await;
+    let kept = list.certificates.iter().filter(|listed| listed.fallback && listed.serial.is_some());
+    assert_eq!(Vec::from_iter(kept.map(|listed| listed.name.as_str())), ["www.shop.test"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn name_keeps_its_certificate_until_it_has_an_on_demand_one() {
+    let (ca, host) = (TestCa::new(), unique_host());
+    let [old, issued] = [(); 2].map(|()| ca.issue(&["a.test"]));
+    let server = TestNode::start(host, &format!("state_dir: state\n{}", rule(host, &[&old]))).await;
+    let on_demand = acme_rule(host, &format!("on_demand: {{ ask: 'http://{host}:14001/' }}"));
+    assert_eq!(
+        server.reload(&format!("state_dir: state\n{on_demand}")).await,
+        ReloadOutcome::Applied
+    );
+    assert!(serves(&server, &ca, "a.test", &old).await);
+    let managed = server.node.managed_certificates();
+    managed.on_demand().install("a.test", Some(issued.certified_key()), u64::MAX);
+    assert!(serves(&server, &ca, "a.test", &issued).await);
 }

@@ -62,7 +62,8 @@ pub fn acme_status(certificates: &[Certificate]) -> Option<AcmeStatus> {
     let in_state = |state: CertificateState| -> Vec<&Certificate> {
         certificates.iter().filter(|certificate| certificate.state == state).collect()
     };
-    let placeholders = in_state(CertificateState::Placeholder);
+    let mut placeholders = in_state(CertificateState::Placeholder);
+    placeholders.retain(|certificate| !certificate.fallback);
     let mut failures: BTreeMap<&str, Vec<(&Certificate, &OrderError)>> = BTreeMap::new();
     for certificate in certificates {
         if let Some(error) = &certificate.error {

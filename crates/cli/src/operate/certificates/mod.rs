@@ -47,9 +47,9 @@ enum CertificatesCommand {
         #[command(flatten)]
         node: NodeArgs,
     },
-    /// Delete an on-demand certificate on all nodes. Does not revoke it
+    /// Delete an on-demand certificate on all nodes, or a fallback on one node. Does not revoke it
     Delete {
-        /// An on-demand name
+        /// An on-demand name, or the name of a fallback
         name: String,
         #[command(flatten)]
         node: NodeArgs,

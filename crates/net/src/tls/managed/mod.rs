@@ -97,6 +97,11 @@ impl ManagedCertificates {
         self.slots.lock().retain(|name, slot| keep(name) || Arc::strong_count(slot) > 1);
     }
 
+    /// Whether the listed `name` has a certificate from the CA that has not expired at `now_ms`.
+    pub fn is_issued(&self, name: &str, now_ms: u64) -> bool {
+        self.slots.lock().get(name).is_some_and(|slot| slot.issued(now_ms).is_some())
+    }
+
     /// The certificates of the names that no rule lists.
     pub fn on_demand(&self) -> &Arc<OnDemandCertificates> {
         &self.on_demand

@@ -95,7 +95,9 @@ impl Commands {
             }
             Command::Forget { node } => return self.forget_node(&node, kind).await,
             Command::Renew { name } => return self.renewals.renew_certificate(&name),
-            Command::DeleteCertificate { name } => return self.renewals.delete_certificate(&name),
+            Command::DeleteCertificate { name } => {
+                return self.renewals.delete_certificate(&name).await;
+            }
             Command::Unban { client } => self.plan_unban(client)?,
             Command::Drain { selector, keep_last, close_connections } => {
                 let (selector, hosts) = (resolve(selector)?, self.node.member_hosts());

@@ -12,6 +12,7 @@ use tidegate_base::common::text::printable;
 use super::LOG_TARGET;
 use crate::change::shared_config::SharedConfig;
 use crate::services::acme::{Acme, RenewError};
+use crate::services::certificate_fallbacks::CertificateFallbacks;
 
 /// Maximum length of a DNS name.
 const MAX_NAME_CHARS: usize = 253;
@@ -22,6 +23,7 @@ pub(crate) struct CertificateCommands {
     events: EventSink,
     shared_config: Option<Arc<SharedConfig>>,
     acme: Arc<Acme>,
+    fallbacks: Arc<CertificateFallbacks>,
 }
 
 impl CertificateCommands {
@@ -30,8 +32,9 @@ impl CertificateCommands {
         events: EventSink,
         shared_config: Option<Arc<SharedConfig>>,
         acme: Arc<Acme>,
+        fallbacks: Arc<CertificateFallbacks>,
     ) -> Self {
-        CertificateCommands { name, events, shared_config, acme }
+        CertificateCommands { name, events, shared_config, acme, fallbacks }
     }
 
     /// Queues on-demand orders for `names`, and does not wait for their results.
@@ -76,18 +79,33 @@ impl CertificateCommands {
         Ok(format!("{message}; `tidegate certificates` shows the result"))
     }
 
-    /// Deletes the on-demand name `name`, and does not wait for the peers.
-    pub(super) fn delete_certificate(&self, name: &str) -> Result<String, CommandError> {
-        if !self.acme.delete(name) {
+    /// Deletes the on-demand name `name` without waiting for the peers, and this node's fallback
+    /// for that name.
+    pub(super) async fn delete_certificate(&self, name: &str) -> Result<String, CommandError> {
+        let (had_fallback, was_on_demand) =
+            (self.fallbacks.delete(name).await, self.acme.delete(name));
+        let mut results = Vec::new();
+        if was_on_demand {
+            let message = format!("the certificate for {name} is deleted");
+            self.report_accepted(&message);
+            results.push(format!(
+                "{message}; the next handshake orders a new one unless `ask` denies the name"
+            ));
+        }
+        if had_fallback {
+            let message =
+                format!("the fallback certificate for {name} is deleted on {}", self.name);
+            self.report_accepted(&message);
+            results.push(format!("{message}; in a cluster, repeat this command on each node"));
+        }
+        if results.is_empty() {
             return Err(CommandError::NotFound(format!(
-                "`{}` is not an on-demand name; `tidegate certificates` shows the names. Remove other \
-                 certificates from the configuration",
+                "`{}` is not an on-demand name and has no fallback; `tidegate certificates` shows the \
+                 names. Remove other certificates from the configuration",
                 printable(name, MAX_NAME_CHARS)
             )));
         }
-        let message = format!("the certificate for {name} is deleted");
-        self.report_accepted(&message);
-        Ok(format!("{message}; the next handshake orders a new one unless `ask` denies the name"))
+        Ok(results.join("; also, "))
     }
 
     /// Logs a command and emits its event. The event's subject is this node, so that it is not merged

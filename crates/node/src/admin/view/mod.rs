@@ -24,15 +24,15 @@ pub(crate) use self::status::StatusView;
 use crate::change::reload::FileRefresher;
 use crate::listeners::AssignedPorts;
 use crate::overrides::bans::BanEnforcer;
-use crate::services::acme::Acme;
 use crate::state::ActiveConfig;
 pub(crate) use cache::cache_stats;
+pub(crate) use certificates::CertificateViews;
 
 /// Describes the running rules, and their backends, limits, bans and certificates.
 pub(crate) struct RuleViews {
     name: NodeName,
     config: Arc<ActiveConfig>,
-    acme: Arc<Acme>,
+    certificates: Arc<CertificateViews>,
     discovery: Arc<Watches>,
     bans: Arc<BanEnforcer>,
     files: Arc<FileRefresher>,
@@ -43,13 +43,13 @@ impl RuleViews {
     pub(crate) fn new(
         name: NodeName,
         config: Arc<ActiveConfig>,
-        acme: Arc<Acme>,
+        certificates: Arc<CertificateViews>,
         discovery: Arc<Watches>,
         bans: Arc<BanEnforcer>,
         files: Arc<FileRefresher>,
         ports: AssignedPorts,
     ) -> Self {
-        RuleViews { name, config, acme, discovery, bans, files, ports }
+        RuleViews { name, config, certificates, discovery, bans, files, ports }
     }
 
     pub(super) fn rules(&self) -> api_types::Rules {
@@ -69,7 +69,7 @@ impl RuleViews {
     }
 
     pub(super) fn certificates(&self) -> Certificates {
-        certificates::view(&self.config.plan(), &self.acme, self.files.error())
+        self.certificates.all(self.files.error())
     }
 
     /// This node's part of the overview.
@@ -85,7 +85,7 @@ impl RuleViews {
             backends: self.backends(),
             limits: self.limits(),
             bans: bans::view(&self.bans),
-            acme: certificates::acme_view(&self.config.plan(), &self.acme),
+            acme: self.certificates.acme_names(),
         }
     }
 }

@@ -14,6 +14,7 @@ use tidegate_net::tls::{Expiring, TicketKeys};
 use tidegate_proxy::RuleSpec;
 use tidegate_proxy::upstream::{BackendState, PoolMemo, PoolStatus};
 
+use super::certificates::CertificateViews;
 use super::members::{MemberList, broken_links};
 use super::problems::ProblemList;
 use crate::admin::limited_clients::full_limit_tables;
@@ -51,6 +52,7 @@ const KEYS_HINT: &str = "encrypt gossip: run `tidegate keys generate --file clus
 /// Collects the status from the services that own its parts.
 pub(crate) struct StatusView {
     pub(crate) node: Arc<NodeHandles>,
+    pub(crate) certificates: Arc<CertificateViews>,
     pub(crate) old_processes: Arc<OldProcesses>,
     pub(crate) reload_status: Arc<ReloadStatus>,
     pub(crate) last_good_writes: Arc<DiskWriteStats>,
@@ -102,8 +104,7 @@ impl StatusView {
     pub(crate) fn node_status(&self) -> api_types::Status {
         let ready = self.readiness.check_ready();
         let members = self.members.member_list();
-        let mut acme =
-            acme_status(&super::certificates::acme_view(&self.node.config.plan(), &self.acme));
+        let mut acme = acme_status(&self.certificates.acme_names());
         if let Some(acme) = &mut acme {
             acme.on_demand = self.acme.on_demand_status();
         }

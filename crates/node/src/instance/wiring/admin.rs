@@ -23,7 +23,7 @@ use crate::admin::overview::OverviewService;
 use crate::admin::peer_queries::QueryServer;
 use crate::admin::running_config::ConfigPrinter;
 use crate::admin::splits::SplitCommands;
-use crate::admin::view::{MemberList, ProblemList, RuleViews, StatusView};
+use crate::admin::view::{CertificateViews, MemberList, ProblemList, RuleViews, StatusView};
 use crate::backup::{BackupJobs, Collector};
 use crate::metrics::NodeMetrics;
 use crate::services::Services;
@@ -61,7 +61,13 @@ impl Admin {
             files: changes.files.clone(),
             services: services.clone(),
         });
+        let certificates = Arc::new(CertificateViews {
+            config: core.node.config.clone(),
+            acme: stores.acme.clone(),
+            fallbacks: serving.fallbacks.clone(),
+        });
         let status = Arc::new(StatusView {
+            certificates: certificates.clone(),
             node: core.node.clone(),
             credential_files: features.credential_files.clone(),
             old_processes: core.old_processes.clone(),
@@ -88,7 +94,7 @@ impl Admin {
         let views = Arc::new(RuleViews::new(
             core.node.name.clone(),
             core.node.config.clone(),
-            stores.acme.clone(),
+            certificates,
             stores.discovery.clone(),
             serving.bans.clone(),
             changes.files.clone(),
@@ -178,6 +184,7 @@ impl Admin {
             core.rule_deps.events.clone(),
             stores.shared_config.clone(),
             stores.acme.clone(),
+            serving.fallbacks.clone(),
         ));
         let commands = Arc::new(Commands {
             node: core.node.clone(),

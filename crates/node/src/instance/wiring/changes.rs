@@ -63,7 +63,7 @@ impl Changes {
             credentials: stores.credentials.clone(),
         });
         let activator = Arc::new(PlanActivator {
-            reloadables: reloadables(stores, features),
+            reloadables: reloadables(stores, serving, features),
             config: core.node.config.clone(),
             sockets: core.sockets.clone(),
             listeners: core.listeners.clone(),
@@ -77,6 +77,7 @@ impl Changes {
             snapshots: serving.snapshots.clone(),
             quic_resets: features.quic_resets.clone(),
             moved_pools: moved_pools.clone(),
+            usage_ids: serving.usage_ids.clone(),
         });
         let gossip_keys = Arc::new(GossipKeys {
             node: core.node.clone(),
@@ -159,9 +160,11 @@ impl Changes {
     }
 }
 
-fn reloadables(stores: &Stores, features: &Features) -> Reloadables {
+fn reloadables(stores: &Stores, serving: &Serving, features: &Features) -> Reloadables {
     Reloadables(vec![
+        Box::new(serving.user_names.clone()),
         Box::new(features.floating_ip_monitor.clone()),
+        Box::new(serving.fallbacks.clone()),
         Box::new(features.acme_service.clone()),
         Box::new(features.credentials.clone()),
         Box::new(stores.jwt_keys.clone()),

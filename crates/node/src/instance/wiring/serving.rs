@@ -7,6 +7,7 @@ use super::stores::Stores;
 use crate::admin::connections::LiveConnections;
 use crate::change::snapshots::SnapshotPublisher;
 use crate::change::usage_ids::UsageIdSync;
+use crate::change::user_names::UserNames;
 use crate::lifecycle::upgrade::ProcessGroup;
 use crate::overrides::bans::BanEnforcer;
 use crate::overrides::pools::PoolOverrides;
@@ -21,6 +22,7 @@ pub(crate) struct Serving {
     pub(crate) pool_overrides: Arc<PoolOverrides>,
     pub(crate) auto_bans: Arc<AutoBans>,
     pub(crate) fallbacks: Arc<CertificateFallbacks>,
+    pub(crate) user_names: Arc<UserNames>,
     pub(crate) snapshots: Arc<SnapshotPublisher>,
     pub(crate) usage_ids: Arc<UsageIdSync>,
     pub(crate) override_updates: Arc<OverrideUpdates>,
@@ -69,7 +71,12 @@ impl Serving {
             bans.clone(),
         ));
         core.workers.report_offenses_to(&auto_bans.queue);
-        let fallbacks = Arc::new(CertificateFallbacks::new(core.node.config.clone()));
+        let fallbacks = Arc::new(CertificateFallbacks::new(
+            core.node.config.clone(),
+            stores.acme.clone(),
+            core.rule_deps.managed.clone(),
+            core.listeners.clone(),
+        ));
         let snapshots = Arc::new(SnapshotPublisher {
             phase: core.node.phase.clone(),
             config: core.node.config.clone(),
@@ -87,6 +94,7 @@ impl Serving {
             node: core.node.clone(),
             limiters: core.rule_deps.limiters.clone(),
             snapshots: snapshots.clone(),
+            open_transfers: Default::default(),
         });
         let override_updates = Arc::new(OverrideUpdates::new(
             core.node.config.clone(),
@@ -114,6 +122,7 @@ impl Serving {
             pool_overrides,
             auto_bans,
             fallbacks,
+            user_names: Arc::new(UserNames::open(&core.node.config.boot_plan)),
             snapshots,
             usage_ids,
             override_updates,

@@ -1,5 +1,6 @@
 //! Passes the certificates and challenges of the ACME records to the listeners.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use rustls::sign::CertifiedKey;
@@ -8,7 +9,7 @@ use tidegate_acme::{
     SelfSigner, challenge_server_name,
 };
 use tidegate_base::common::time;
-use tidegate_net::tls::ChallengeResponses;
+use tidegate_net::tls::{Certificate, CertificateFiles, ChallengeResponses, ServedPlan};
 
 use super::state::{Acme, ServedChallenge, State};
 
@@ -74,6 +75,19 @@ impl Acme {
         let Some((name, best)) = key.name.as_ref().zip(best) else { return false };
         self.deps.served.install(name, Arc::clone(&best.certified_key));
         true
+    }
+
+    /// The best certificate for `name` with its private key, in the form of a certificate file whose
+    /// path is the CA's directory URL.
+    pub(crate) fn served_plan(&self, name: &str) -> Option<ServedPlan> {
+        let (state, any_ca) = (self.state.lock(), RecordKey::certificate("", name));
+        let Entry { record, certificate, .. } = state.replica.best(&any_ca, time::unix_ms())?;
+        let path = PathBuf::from(&record.key.directory);
+        let files = CertificateFiles { cert: path.clone(), key: path, ocsp: None };
+        let chain = certificate.as_ref()?.certified_key.cert.clone();
+        let key = record.certificate.as_ref()?.issued.key.expose();
+        let certificate = Arc::new(Certificate::from_der(files, chain, key)?);
+        Some(ServedPlan { server_name: Some(name.to_owned()), certificate })
     }
 
     /// Builds the response that the listeners must serve for the record's pending challenge, if

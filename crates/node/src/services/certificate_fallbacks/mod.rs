@@ -1,42 +1,68 @@
-//! Keeps serving a valid certificate whose replacement has expired or is not valid yet.
+//! Keeps serving a valid certificate whose replacement has expired, is not valid yet, or has not
+//! been issued by the ACME CA yet.
 //!
-//! The plan always contains the configured files. A fallback ranks below them in the terminator, so
-//! a future certificate takes over as soon as it is valid, without a timer.
+//! The plan always contains the configured certificates. A fallback ranks below them in the
+//! terminator, so its replacement takes over as soon as it is valid, without a timer.
 
 mod selection;
 mod store;
 mod warnings;
 
-use std::collections::{BTreeMap, HashMap};
-use std::sync::Arc;
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tidegate_admin::problems::{Problem, ProblemCode};
-use tidegate_base::common::time;
+use tidegate_base::common::{RuleName, time};
 use tidegate_config::Plan;
-use tidegate_net::tls::ServedPlan;
+use tidegate_net::tls::{ManagedCertificates, ServedPlan};
 use tidegate_proxy::{Rule, RuleSpec, Snapshot};
 
-use self::selection::select;
+use self::selection::{AcmeNames, Fallbacks};
 use self::store::FallbackStore;
 pub(crate) use self::store::{SavedCertificate, load_saved};
-use super::{Drain, Hook, InheritedState, LoadedState, Service, Upgrade, UpgradeCheck, done};
+use super::acme::Acme;
+use super::{
+    Drain, Hook, InheritedState, LoadedState, Reload, Reloadable, Service, Startup, Upgrade,
+    UpgradeCheck, done,
+};
 use crate::change::build::{install_certificates, rules_by_name};
-use crate::state::ActiveConfig;
+use crate::listeners::Listeners;
+use crate::state::{ActiveConfig, Tasks};
 use crate::storage::state_file::StateFile;
+
+/// How often to discard the fallbacks that are no longer served, and their private keys.
+const PRUNE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The earlier certificates that the rules still serve.
 pub(crate) struct CertificateFallbacks {
     config: Arc<ActiveConfig>,
+    acme: Arc<Acme>,
+    managed: Arc<ManagedCertificates>,
+    /// This lock serializes reloads.
+    listeners: Arc<tokio::sync::Mutex<Listeners>>,
     file: Arc<StateFile<FallbackStore>>,
     /// The rules whose running certificates the new process of an upgrade needs.
     requested_rules: Mutex<Vec<String>>,
 }
 
 impl CertificateFallbacks {
-    pub(crate) fn new(config: Arc<ActiveConfig>) -> Self {
+    pub(crate) fn new(
+        config: Arc<ActiveConfig>,
+        acme: Arc<Acme>,
+        managed: Arc<ManagedCertificates>,
+        listeners: Arc<tokio::sync::Mutex<Listeners>>,
+    ) -> Self {
         let file = FallbackStore::open(config.boot_plan.acme.state_dir.clone());
-        CertificateFallbacks { config, file, requested_rules: Mutex::default() }
+        CertificateFallbacks {
+            config,
+            acme,
+            managed,
+            listeners,
+            file,
+            requested_rules: Mutex::default(),
+        }
     }
 
     /// Installs the certificates and fallbacks of `next`, which replaces the running snapshot.
@@ -48,7 +74,7 @@ impl CertificateFallbacks {
         let running = self.config.snapshot();
         let (mut configured, mut by_rule) = (BTreeMap::new(), BTreeMap::new());
         for (old, new) in pair_rules(&running, next.rules.iter().map(|rule| &*rule.plan)) {
-            let fallbacks = self.fallbacks_for(old, new);
+            let fallbacks = Vec::from_iter(self.fallbacks_for(old, new).all().cloned());
             if !fallbacks.is_empty() {
                 by_rule.insert(new.name.clone(), fallbacks);
             }
@@ -75,16 +101,109 @@ impl CertificateFallbacks {
         found
     }
 
-    fn fallbacks_for(&self, old: Option<&Rule>, new: &RuleSpec) -> Vec<ServedPlan> {
+    /// The fallbacks that the rules serve.
+    pub(crate) fn in_use(&self) -> Vec<(RuleName, ServedPlan)> {
+        let mut in_use = Vec::new();
+        for (rule, fallbacks) in self.current() {
+            in_use.extend(fallbacks.all().map(|served| (rule.name.clone(), served.clone())));
+        }
+        in_use
+    }
+
+    /// Stops serving the fallbacks for `name`, and returns whether there were any.
+    pub(crate) async fn delete(&self, name: &str) -> bool {
+        let is_named = |served: &ServedPlan| served.server_names().iter().any(|own| own == name);
+        if !self.in_use().iter().any(|(_, served)| is_named(served)) {
+            return false;
+        }
+        let guard = self.listeners.lock().await;
+        for fallbacks in self.file.source().fallbacks.lock().values_mut() {
+            fallbacks.retain(|served| !is_named(served));
+        }
+        self.install(&self.config.snapshot());
+        drop(guard);
+        // A restart must not bring the certificate back.
+        self.file.mark_changed();
+        self.file.flush().await;
+        true
+    }
+
+    /// The running rules that had fallbacks at the last installation, with those that remain.
+    fn current(&self) -> Vec<(Arc<RuleSpec>, Fallbacks)> {
+        let running = self.config.snapshot();
+        let names = Vec::from_iter(self.file.source().fallbacks.lock().keys().cloned());
+        let rules = names.iter().filter_map(|name| running.rule(name));
+        rules.map(|rule| (Arc::clone(&rule.plan), self.fallbacks_for(None, &rule.plan))).collect()
+    }
+
+    fn fallbacks_for(&self, old: Option<&Rule>, new: &RuleSpec) -> Fallbacks {
         let (old, stored) =
             (old.map_or(new, |old| &*old.plan), self.file.source().fallbacks.lock());
         let earlier =
             old.certificate_files().iter().chain(stored.get(&old.name).into_iter().flatten());
-        select(earlier, new.certificate_files(), time::unix_ms())
+        let now_ms = time::unix_ms();
+        let acme = AcmeNames {
+            listed: &new.acme_names,
+            has_on_demand: new.acme_on_demand,
+            is_issued: &|name| self.managed.is_issued(name, now_ms),
+            is_issued_on_demand: &|name| self.managed.on_demand().covers(name, now_ms),
+        };
+        Fallbacks::select(&Vec::from_iter(earlier), new.certificate_files(), &acme, now_ms)
+    }
+
+    /// Offers the ACME certificates of the names that `next` no longer lists to the next installation.
+    fn keep_unlisted_certificates(&self, next: &Plan) {
+        let running = self.config.snapshot();
+        for (old, new) in pair_rules(&running, next.rules.iter()) {
+            let Some(old) = old else { continue };
+            // With `on_demand`, such a name keeps its certificate as an on-demand name.
+            if new.acme_on_demand || old.plan.acme_names == new.acme_names {
+                continue;
+            }
+            let listed: HashSet<_> = new.acme_names.iter().collect();
+            let unlisted = old.plan.acme_names.iter().filter(|name| !listed.contains(name));
+            let issued = Vec::from_iter(unlisted.filter_map(|name| self.acme.served_plan(name)));
+            if !issued.is_empty() {
+                let mut stored = self.file.source().fallbacks.lock();
+                stored.entry(old.plan.name.clone()).or_default().extend(issued);
+                self.file.mark_changed();
+            }
+        }
+    }
+}
+
+/// Discards the fallbacks that have expired, or whose replacements have become valid.
+async fn prune(fallbacks: Weak<CertificateFallbacks>) {
+    loop {
+        tokio::time::sleep(PRUNE_INTERVAL).await;
+        let Some(fallbacks) = fallbacks.upgrade() else { return };
+        let stored: usize = fallbacks.file.source().fallbacks.lock().values().map(Vec::len).sum();
+        if stored != fallbacks.in_use().len()
+            && let Ok(_guard) = fallbacks.listeners.try_lock()
+        {
+            fallbacks.install(&fallbacks.config.snapshot());
+        }
+    }
+}
+
+impl Reloadable for Arc<CertificateFallbacks> {
+    /// It must run before the ACME service forgets the removed names.
+    fn reload<'a>(&'a self, plan: &'a Plan, step: Reload) -> Hook<'a> {
+        if step == Reload::Load {
+            self.keep_unlisted_certificates(plan);
+        }
+        done()
     }
 }
 
 impl Service for Arc<CertificateFallbacks> {
+    fn start<'a>(&'a self, tasks: &'a Tasks, step: Startup) -> Hook<'a> {
+        if step == Startup::Complete {
+            tasks.spawn("certificate fallbacks", prune(Arc::downgrade(self)));
+        }
+        done()
+    }
+
     fn drain<'a>(&'a self, step: Drain) -> Hook<'a> {
         if step == Drain::Closed {
             return Box::pin(self.file.flush());
@@ -135,12 +254,8 @@ impl Service for Arc<CertificateFallbacks> {
     }
 
     fn problems(&self) -> Vec<Problem> {
-        let running = self.config.snapshot();
-        let first = self.file.source().fallbacks.lock().iter().find_map(|(name, fallbacks)| {
-            let rule = &running.rule(name)?.plan;
-            // A future certificate may have become valid since it was installed.
-            warnings::kept(rule, &select(fallbacks, rule.certificate_files(), time::unix_ms()))
-        });
+        let first =
+            self.current().iter().flat_map(|(rule, kept)| warnings::kept(rule, kept)).next();
         Vec::from_iter(ProblemCode::FallbackCertificate.report(first))
     }
 }

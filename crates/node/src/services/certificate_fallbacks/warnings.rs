@@ -9,29 +9,37 @@ use tidegate_net::tls::plan::wildcard_for;
 use tidegate_net::tls::{ServedPlan, Terminator};
 use tidegate_proxy::{Rule, RuleSpec};
 
+use super::selection::Fallbacks;
+
 /// Maximum length of text from certificates.
 const MAX_CHARS: usize = 800;
 
 /// Reports that `rule` serves `fallbacks`, if there are any.
-pub(super) fn kept(rule: &RuleSpec, fallbacks: &[ServedPlan]) -> Option<String> {
-    let expiry_ms = fallbacks.iter().map(|served| served.certificate.expiry_ms()).min()?;
-    Some(format!(
-        "rule {}: the certificate chain for {} has expired or is not valid yet, so the \
-         previous certificate stays in use; it expires at {}",
-        rule.name,
-        list(&fallbacks.iter().flat_map(ServedPlan::server_names).collect()),
-        time::rfc3339(expiry_ms)
-    ))
+pub(super) fn kept(rule: &RuleSpec, fallbacks: &Fallbacks) -> Vec<String> {
+    let causes = [
+        (&fallbacks.for_files, "the certificate chain for", "has expired or is not valid yet"),
+        (&fallbacks.for_acme, "the ACME certificate for", "has not been issued yet"),
+    ];
+    let describe = |(kept, subject, cause): (&Vec<ServedPlan>, &str, &str)| {
+        let expiry_ms = kept.iter().map(|served| served.certificate.expiry_ms()).min()?;
+        Some(format!(
+            "rule {}: {subject} {} {cause}, so the previous certificate stays in use; it expires at {}",
+            rule.name,
+            list(&kept.iter().flat_map(ServedPlan::server_names).collect()),
+            time::rfc3339(expiry_ms)
+        ))
+    };
+    causes.into_iter().filter_map(describe).collect()
 }
 
 /// Reports the names that a valid file covers in `old`, and that nothing covers in `new`.
 pub(super) fn lost_names(
     old: &Rule,
     new: &RuleSpec,
-    fallbacks: &[ServedPlan],
+    fallbacks: &Fallbacks,
     now_ms: u64,
 ) -> Option<String> {
-    let files = new.certificate_files().iter().chain(fallbacks);
+    let files = new.certificate_files().iter().chain(fallbacks.all());
     let mut covered: HashSet<_> = files.flat_map(ServedPlan::server_names).collect();
     covered.extend(new.acme_names.iter().cloned());
     // The rule no longer terminates TLS.
