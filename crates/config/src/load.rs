@@ -166,7 +166,7 @@ pub(crate) struct Draft {
     pub(crate) file: File,
     /// The values of `file` as they were written, without defaults.
     pub(crate) written: Yaml,
-    positions: Positions,
+    pub(crate) positions: Positions,
     pub(crate) errors: Vec<ConfigError>,
 }
 
