@@ -29,6 +29,8 @@ pub struct OidcPlan {
     pub claim_headers: Vec<(String, ClaimPath)>,
     /// Precedes user names and claim keys.
     pub user_prefix: Option<Arc<str>>,
+    /// Whether the configuration sets `user_prefix`, which may be empty.
+    pub states_user_prefix: bool,
     /// The time after the sign-in at which a session ends.
     pub session_lifetime: Duration,
     /// The maximum time for which a session is valid without a check at the provider.

@@ -55,6 +55,7 @@ pub(super) fn plan(
         email_domains: domains.map(|domain| domain.to_ascii_lowercase()).collect(),
         claim_headers,
         user_prefix: (!user_prefix.is_empty()).then(|| Arc::from(user_prefix)),
+        states_user_prefix: config.user_prefix.is_some(),
         session_lifetime: config.session_lifetime.0,
         recheck: config.recheck.0,
         outage_grace: config.outage_grace.0,

@@ -38,6 +38,7 @@ fn plan() -> OidcPlan {
         email_domains: Vec::new(),
         claim_headers: Vec::new(),
         user_prefix: None,
+        states_user_prefix: false,
         session_lifetime: Duration::from_secs(10_000),
         recheck: Duration::from_secs(1000),
         outage_grace: Duration::from_secs(100),
