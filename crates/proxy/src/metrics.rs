@@ -266,6 +266,11 @@ fn collect_route_metrics(http: &HttpRule, name: &str, out: &mut dyn Sink) {
             Sample::Histogram(&counts.histogram()),
         );
     }
+    let help = "Requests that an entry of block has rejected.";
+    for (block, count) in http.block_counts() {
+        let labels = &[("rule", name), ("block", block)];
+        out.counter("tidegate_blocked_requests_total", help, labels, count);
+    }
     for limit in http.limits() {
         limit.limiter().collect(limit.name(), out);
         if limit.plan().charge.is_some() {

@@ -17,7 +17,7 @@ const CARDS = [
   { title: "Local response", keys: ["redirect", "respond"] },
 ];
 /** These settings of a rule or parent apply in addition to those of a route. For all other keys, the route's value takes precedence. */
-const CUMULATIVE = ["match", "use_limits", "rate_limit", "connection_limit", "bandwidth_limit", "access", "authorization", "request_headers", "response_headers"];
+const CUMULATIVE = ["match", "use_limits", "rate_limit", "connection_limit", "bandwidth_limit", "access", "block", "authorization", "request_headers", "response_headers"];
 /** The detail view has tables for these keys. */
 const SHOWN_ELSEWHERE = ["name", "backends", "routes"];
 const ACTIONS = ["backends", "upstream", "groups", "redirect", "respond"];

@@ -47,6 +47,7 @@ pub(crate) use geoip::*;
 pub(crate) use health_check::*;
 pub(crate) use http::api_keys::*;
 pub(crate) use http::auth::*;
+pub(crate) use http::block::*;
 pub(crate) use http::cache::*;
 pub(crate) use http::compression::*;
 pub(crate) use http::cors::*;

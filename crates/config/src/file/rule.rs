@@ -80,6 +80,9 @@ rule_and_route! {
         => guard(AnyOf(&["client", "backend"], BandwidthLimit::KEYS), NO_BANDWIDTH_LIMIT);
     shared access: Access
         => guard(AnyOf(&["allow", "deny"], Access::KEYS), "every client can connect");
+    /// A route's entries apply in addition to the rule's.
+    shared block: Items<Block>
+        => guard(OneOrMore(&Section(Block::KEYS)), "no request is blocked").http_only();
     rule require: Option<Require>
         => guard(Section(Require::KEYS), "no header is required").http_only();
     rule client_ip_header: Option<ClientIpHeader>

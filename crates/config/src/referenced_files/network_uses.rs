@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use tidegate_http::route::ValueTest;
 use tidegate_limits::{Access, NetworkList, NetworkSet};
-use tidegate_proxy::plan::http_plan::HttpPlan;
+use tidegate_proxy::plan::http_plan::{HttpPlan, RouteMatch};
 
 use self::Effect::{Grants, MayRestrict};
 use crate::plan::rule_set::RuleSet;
@@ -58,6 +58,14 @@ fn visit_access(access: &mut Access, visit: impl Fn(&mut NetworkSet, Effect)) {
     visit(deny, MayRestrict);
 }
 
+fn visit_match(matches: &mut RouteMatch, effect: Effect, visit: impl Fn(&mut NetworkSet, Effect)) {
+    for condition in &mut matches.conditions {
+        if let ValueTest::Within(networks) = &mut condition.test {
+            visit(networks, effect);
+        }
+    }
+}
+
 /// Visits the network sets of an HTTP rule and its routes.
 fn visit_http(http: &mut HttpPlan, visit: impl Fn(&mut NetworkSet, Effect) + Copy) {
     visit(&mut http.trusted_proxies, Grants);
@@ -68,10 +76,14 @@ fn visit_http(http: &mut HttpPlan, visit: impl Fn(&mut NetworkSet, Effect) + Cop
     }
     for route in &mut http.routes {
         visit_access(&mut route.access, visit);
-        for condition in &mut route.matches.conditions {
-            if let ValueTest::Within(networks) = &mut condition.test {
-                visit(networks, MayRestrict);
-            }
+        visit_match(&mut route.matches, MayRestrict, visit);
+    }
+    for block in &mut http.blocks {
+        if let Some(matches) = &mut block.matches {
+            visit_match(matches, MayRestrict, visit);
+        }
+        if let Some(unless) = &mut block.unless {
+            visit_match(unless, Grants, visit);
         }
     }
     // These maps remember the updated copies, so that routes which shared a value still do.

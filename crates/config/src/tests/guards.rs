@@ -72,6 +72,7 @@ rule.cache rule.cache.enabled rule.cache.max_size rule.cache.max_object rule.cac
 rule.cache.stale_while_revalidate rule.cache.stale_if_error rule.cache.client_directives rule.cache.scope
 rule.cache.ignore_query rule.cache.ignore_cookies rule.cache.wait_timeout
 rule.cache.public_headers rule.cache.ignore_response_headers
+rule.block.name rule.block.status
 rule.auto_ban.exempt rule.auto_ban.ipv6_prefix rule.auto_ban.ipv4_prefix rule.rate_limit.ipv4_prefix
 geoip geoip.country geoip.asn
 rule.mirror rule.mirror.enabled rule.mirror.upstream rule.mirror.backends rule.mirror.methods rule.mirror.credentials

@@ -27,6 +27,7 @@ rules:
     auth: { forward: 'http://127.0.0.1:2', exempt: cdn }
     auto_ban: { status: 401, count: 2, window: 1m, duration: 1m, exempt: cdn }
     rate_limit: [{ requests_per_second: 1 }, { requests_per_second: 2, exempt: cdn }]
+    block: [{ match: { client: cdn } }, { unless: { client: cdn } }]
     shared_limits: { all: { requests_per_second: 1, exempt: cdn } }
     routes:
       - match: { client: cdn }

@@ -27,6 +27,7 @@ pub mod overrides;
 mod pattern;
 mod query_readings;
 mod rank;
+mod request_set;
 mod table;
 mod unreachable;
 
@@ -41,9 +42,10 @@ use host::{MAX_HOST_LEN, RequestHost};
 use name_map::NameMap;
 pub use pattern::{MatchError, MatchPlan, PathPattern, PathRegex, header, method};
 use rank::HostRank;
+pub use request_set::{RequestSet, RequestSets};
 use table::{Conditions, Matchers, PathTable};
 pub use unreachable::{
-    Bypass, Exceptions, Unreachable, bypasses, shared_requests, takeovers, unreachable,
+    Bypass, Exceptions, MAX_SEARCH_STEPS, OverlapSearch, Unreachable, shared_requests, unreachable,
 };
 
 use crate::message::RequestHead;

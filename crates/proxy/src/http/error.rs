@@ -150,6 +150,8 @@ request_reasons! {
     BadPath = "bad_path",
     /// A backend could interpret the path as belonging to a route with stricter protection.
     AmbiguousPath = "ambiguous_path",
+    /// An entry of `block` matches the request.
+    Blocked = "blocked",
     /// The request has conflicting values for the key of a rate limit.
     AmbiguousKey = "ambiguous_key",
     /// The `Access-Control-Request-Method` of a CORS preflight is not a single method.

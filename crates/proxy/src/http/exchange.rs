@@ -15,7 +15,7 @@ use tidegate_http::uri::path::has_dot_segments;
 use super::downstream::disposition::Disposition;
 use super::downstream::forwarded_client::ForwardedClient;
 use super::error::{ProxyError, RequestReason};
-use super::filter::{RequestContext, ResponseSource, quota_wait, refund_quota, shows_quota};
+use super::filter::{RequestContext, ResponseSource, block, quota_wait, refund_quota, shows_quota};
 use super::forward::forward;
 use super::request::buffer;
 use super::response::end::{deliver, is_blocked};
@@ -98,6 +98,7 @@ impl Drop for ResetUnlessFinished<'_> {
 /// Runs the filters and the route's action. The error is the local reply that is still to be sent.
 async fn dispatch(cx: &mut RequestContext<'_>) -> Result<Disposition, Reply> {
     if let Some(error) = cx.request.rejection {
+        block::record(cx, error);
         return Err(error.into());
     }
     // The token of a validation request can expire before its headers are complete.

@@ -49,6 +49,8 @@ pub use route::{
 };
 pub use rule::HttpRule;
 pub use rule::identity_headers::matched_identity_headers;
-pub use rule::matches::{ShadowedRoute, capture_patterns, find_shadowed, match_plans};
+pub use rule::matches::{
+    ShadowedRoute, all_match_plans, capture_patterns, find_shadowed, match_plans,
+};
 pub use rule::plan_error::HttpPlanError;
 pub(crate) use worker::HttpWorker;

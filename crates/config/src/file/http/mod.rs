@@ -2,6 +2,7 @@
 
 pub(super) mod api_keys;
 pub(super) mod auth;
+pub(super) mod block;
 pub(super) mod cache;
 pub(super) mod compression;
 pub(super) mod cors;

@@ -1,6 +1,7 @@
 //! HTTP rules: plans and error messages.
 
 mod auth;
+mod block;
 mod cache;
 mod compression;
 mod cors;

@@ -206,7 +206,11 @@ fn each_site_that_bypasses_a_protected_route_is_reported() {
         ("match: { path_prefix: /old }, respond: 410", "respond"),
         ("match: { path: /login }, rate_limit: { limit: 5, window: 1m }", "rate_limit"),
     ] {
-        let rule = web(&[protected]);
+        let mut rule = web(&[protected]);
+        // A site with the same backend would enforce the limit too.
+        if key == "rate_limit" {
+            rule = rule.replace("app:1", "other:1");
+        }
         let files = [("web.yaml", &*rule), ("a.yaml", &first), ("b.yaml", &second)];
         let (found, place) = match key == "access" || protected.ends_with("403") {
             true => (errors(&files), "9: rules[0].routes[0].access"),

@@ -52,10 +52,10 @@ pub(super) fn check(
             route.check_open_backend(&catch_alls, &roots, diagnostics);
         }
     }
-    let lenient = routes
+    let mut lenient = routes
         .iter()
         .filter(|route| !route.plan.options.rejects_ambiguous && !route.backends.is_empty());
-    for route in lenient.take(MAX_COMPARISONS / protected.len().max(1)) {
+    for route in lenient.by_ref().take(MAX_COMPARISONS / protected.len().max(1)) {
         let Some(exposed) = route.first_exposed(&protected) else { continue };
         let message = format!("`false` lets ambiguous requests to {} {exposed}", route.label);
         let hint = "remove this key, unless the backends read paths, methods and hosts exactly as \
@@ -66,6 +66,13 @@ pub(super) fn check(
             return;
         }
         diagnostics.warn(&format!("{}.http.reject_ambiguous", route.path), message, hint);
+    }
+    if lenient.next().is_some() && !protected.is_empty() {
+        let message = format!(
+            "`http.reject_ambiguous: false` may expose a protected route, but only {MAX_COMPARISONS} \
+             pairs of routes were compared"
+        );
+        diagnostics.warn(&context.field("routes"), message, "set it on fewer routes");
     }
 }
 

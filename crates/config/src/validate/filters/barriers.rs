@@ -1,5 +1,7 @@
 //! The protections that a route must not drop without saying so, and the keys that say so.
 
+use std::collections::HashSet;
+
 use tidegate_limits::Access;
 use tidegate_proxy::plan::http_plan::{PathMatch, RouteAction, RoutePlan};
 
@@ -40,6 +42,9 @@ pub(super) const ACCESS: Barrier = Barrier {
 pub(super) const DENY_LIST: Barrier = Barrier { stated_by: &["access", "match.client"], ..ACCESS };
 /// A fixed 401, 403 or 404 acts like an access list that denies every client.
 pub(super) const DENIAL: Barrier = Barrier { name: "`respond`", ..ACCESS };
+/// The [`Barrier::opt_out`] for a route that inherits an allow list, which it cannot widen.
+pub(super) const REPEAT_ACCESS: &str =
+    "if the `access` that this route inherits is sufficient, repeat it here";
 /// Deny rules alone admit all other clients, so they do not decide about them.
 pub(super) const AUTHORIZATION: Barrier = Barrier {
     name: "`authorization`",
@@ -102,9 +107,20 @@ pub(super) fn is_open_by_default(access: &Access) -> bool {
 
 /// Whether a route gives no client more than its own fixed response or redirect.
 pub(super) fn exposes_nothing(route: &RoutePlan) -> bool {
-    let access = &route.access;
-    let denies_everyone = !access.has_geo() && access.boundaries().all(|ip| !access.allows(ip));
-    denies_everyone || !matches!(route.action, RouteAction::Forward(_))
+    denies_everyone(&route.access) || !matches!(route.action, RouteAction::Forward(_))
+}
+
+pub(super) fn denies_everyone(access: &Access) -> bool {
+    !access.has_geo() && access.boundaries().all(|ip| !access.allows(ip))
+}
+
+/// Whether both routes list the same backend.
+pub(super) fn share_backend(route: &RoutePlan, other: &RoutePlan) -> bool {
+    let [addresses, others] = [route, other].map(|route| {
+        let backends = route.action.groups().iter().flat_map(|group| &group.pool.backends);
+        backends.map(|backend| &backend.address).collect::<HashSet<_>>()
+    });
+    !addresses.is_disjoint(&others)
 }
 
 /// Whether a route matches only files that browsers and crawlers request from every site.

@@ -1,16 +1,16 @@
 //! Rejects a route that takes requests from a protected route and drops its protection, unless the
 //! file says that this is intended. In a stored configuration, these requests get 403.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 
-use tidegate_http::route::{Bypass, Exceptions, MatchPlan, PathPattern, takeovers};
-use tidegate_limits::Permission;
+use tidegate_http::route::{Bypass, Exceptions, MatchPlan, OverlapSearch, PathPattern};
+use tidegate_limits::{Access, Permission};
 use tidegate_proxy::http::Protections;
 use tidegate_proxy::plan::http_plan::{ClosedOverlaps, HttpPlan, PathMatch, RoutePlan};
 
 use super::barriers::{
-    ACCESS, AUTHORIZATION, Barrier, CLAIMS, DENIAL, DENY_LIST, exposes_nothing, find_barrier,
-    is_denial, is_open_by_default,
+    ACCESS, AUTHORIZATION, Barrier, CLAIMS, DENIAL, DENY_LIST, REPEAT_ACCESS, denies_everyone,
+    exposes_nothing, find_barrier, is_denial, is_open_by_default, share_backend,
 };
 use super::site_overlaps::{SiteRoutes, describe_paths};
 use super::{Diagnostics, RouteRecord};
@@ -20,6 +20,7 @@ use crate::syntax::positions::Positions;
 /// The routes of a rule, with their barriers.
 pub(super) struct Barriers<'a> {
     pub(super) http: &'a HttpPlan,
+    pub(super) rule_access: &'a Access,
     pub(super) records: &'a [RouteRecord<'a>],
     pub(super) plans: &'a [MatchPlan],
     /// The route of each of the `plans`.
@@ -30,12 +31,26 @@ pub(super) struct Barriers<'a> {
     pub(super) by_route: Vec<Protections>,
 }
 
+/// A barrier that a route lifts for every client, because the file says so.
+pub(super) struct PublicException {
+    /// The index of the route that states the exception. It is the winner's route, or its parent.
+    pub(super) route: usize,
+    pub(super) barrier: Barrier,
+    pub(super) bypass: Bypass,
+}
+
 impl Barriers<'_> {
-    /// Reports each barrier that a route drops, once. Returns the overlaps that must be closed.
-    pub(super) fn check(&self, diagnostics: &mut Diagnostics<'_>) -> ClosedOverlaps {
+    /// Reports each barrier that a route drops, once. Returns the overlaps that must be closed, and the
+    /// exceptions for public requests.
+    pub(super) fn check(
+        &self,
+        search: &mut OverlapSearch<'_>,
+        diagnostics: &mut Diagnostics<'_>,
+    ) -> (ClosedOverlaps, Vec<PublicException>) {
         let mut closed = ClosedOverlaps::new();
         let mut losses = BTreeMap::new();
-        for (barrier, bypass) in self.find_losses() {
+        let (found, exceptions) = self.find_losses(search);
+        for (barrier, bypass) in found {
             let [winner, protected] =
                 [bypass.winner, bypass.protected].map(|plan| self.route_indexes[plan]);
             closed.entry(winner).or_default().insert(protected);
@@ -53,11 +68,11 @@ impl Barriers<'_> {
                 self.records[self.route_indexes[bypass.protected]].label(),
                 describe_paths(bypass.example.as_deref())
             );
-            let hint = hint(barrier, &self.plans[bypass.winner]);
+            let hint = self.hint(barrier, bypass);
             let field = format!("{}.{}", self.records[route].path, barrier.key);
             diagnostics.unsafe_setting(&field, message, hint);
         }
-        closed
+        (closed, exceptions)
     }
 
     /// Whether the route `winner` lacks a barrier of the route `protected`. Such a pair either has an
@@ -66,29 +81,51 @@ impl Barriers<'_> {
         self.missing(winner, protected).next().is_some()
     }
 
-    fn find_losses(&self) -> Vec<(Barrier, Bypass)> {
-        let mut found = Vec::new();
+    /// Whether the plan `winner` repeats the methods and the other conditions of the plan `protected`.
+    pub(super) fn repeats_conditions(&self, winner: usize, protected: usize) -> bool {
+        let (plan, other) = (&self.plans[winner], &self.plans[protected]);
+        (other.methods.is_empty() || plan.methods == other.methods) && repeats_tests(plan, other)
+    }
+
+    /// Finds the barriers that routes drop, and the barriers that they lift for every client.
+    fn find_losses(
+        &self,
+        search: &mut OverlapSearch<'_>,
+    ) -> (Vec<(Barrier, Bypass)>, Vec<PublicException>) {
+        let (mut found, mut public) = (Vec::new(), Vec::new());
         // A route below a fixed response is the only way to serve that path, so it is intended.
         for (exceptions, is_fixed) in [(Exceptions::Include, false), (Exceptions::Skip, true)] {
             let is_protected = |plan: usize| {
                 let route = self.route_indexes[plan];
                 !self.by_route[route].is_empty() && is_denial(&self.http.routes[route]) == is_fixed
             };
-            let is_weaker = |winner, protected| self.dropped(winner, protected).next().is_some();
-            for bypass in takeovers(self.plans, exceptions, usize::MAX, is_protected, is_weaker) {
-                let dropped = self.dropped(bypass.winner, bypass.protected);
-                found.extend(dropped.map(|barrier| (barrier, bypass.clone())));
+            let is_weaker = |winner, protected| {
+                self.exposed(winner, protected).any(|barrier| {
+                    let route = self.stating_route(&barrier, winner, protected);
+                    route.is_none_or(|route| self.admits_everyone(route, &barrier))
+                })
+            };
+            for bypass in search.takeovers(exceptions, usize::MAX, is_protected, is_weaker) {
+                for barrier in self.exposed(bypass.winner, bypass.protected) {
+                    match self.stating_route(&barrier, bypass.winner, bypass.protected) {
+                        None => found.push((barrier, bypass.clone())),
+                        Some(route) if self.admits_everyone(route, &barrier) => {
+                            public.push(PublicException { route, barrier, bypass: bypass.clone() });
+                        }
+                        Some(_) => {}
+                    }
+                }
             }
         }
-        found.extend(self.find_unrelated_claims().into_iter().map(|bypass| (CLAIMS, bypass)));
+        found.extend(self.find_unrelated_claims(search).into_iter().map(|bypass| (CLAIMS, bypass)));
         // A parent is the better example than the nested routes that inherit its barrier.
         found.sort_by_key(|(_, bypass)| self.route_of(bypass.protected).parent.is_some());
-        found
+        (found, public)
     }
 
     /// Finds the routes whose `require_claims` is not meant for the protected route, because they
     /// also match other requests.
-    fn find_unrelated_claims(&self) -> Vec<Bypass> {
+    fn find_unrelated_claims(&self, search: &mut OverlapSearch<'_>) -> Vec<Bypass> {
         let is_protected = |plan: usize| {
             let route = self.route_of(plan);
             let tokens = route.options.auth.as_ref().and_then(|auth| auth.jwt());
@@ -98,7 +135,7 @@ impl Barriers<'_> {
             self.exposed(winner, protected).any(|barrier| barrier == CLAIMS)
                 && !self.repeats_match(winner, protected)
         };
-        takeovers(self.plans, Exceptions::Skip, usize::MAX, is_protected, is_weaker)
+        search.takeovers(Exceptions::Skip, usize::MAX, is_protected, is_weaker)
     }
 
     /// Whether the plan `winner` repeats the path and the conditions of the plan `protected`.
@@ -110,16 +147,7 @@ impl Barriers<'_> {
             }
             _ => plan.path == other.path,
         };
-        repeats_path
-            && (other.methods.is_empty() || plan.methods == other.methods)
-            && other.headers.iter().all(|header| plan.headers.contains(header))
-            && other.conditions.iter().all(|condition| plan.conditions.contains(condition))
-    }
-
-    /// The barriers of the plan `protected` that the plan `winner` drops without saying so.
-    fn dropped(&self, winner: usize, protected: usize) -> impl Iterator<Item = Barrier> {
-        self.exposed(winner, protected)
-            .filter(move |barrier| !self.is_stated(barrier, winner, protected))
+        repeats_path && self.repeats_conditions(winner, protected)
     }
 
     /// The barriers of the plan `protected` for which the plan `winner` needs an exception.
@@ -155,16 +183,48 @@ impl Barriers<'_> {
             && lists.all(|list| is_open_by_default(list) || Some(list) == inherited)
     }
 
-    /// Whether the route of the plan `winner`, or its parent, makes its own decision about `barrier`.
-    fn is_stated(&self, barrier: &Barrier, winner: usize, protected: usize) -> bool {
+    /// The route of the plan `winner`, or its parent, if it makes its own decision about `barrier`.
+    fn stating_route(&self, barrier: &Barrier, winner: usize, protected: usize) -> Option<usize> {
         let levels = [Some(self.route_indexes[winner]), self.deciding_parent(winner, protected)];
-        levels.into_iter().flatten().any(|route| {
-            let path = &self.records[route].path;
+        levels.into_iter().flatten().find(|&route| {
             let authorization = self.http.routes[route].authorization.as_ref();
             let has_allow_list = authorization.is_some_and(|plan| plan.default == Permission::Deny);
-            (*barrier == AUTHORIZATION && has_allow_list)
-                || barrier.stated_by.iter().any(|key| self.positions.has(&format!("{path}.{key}")))
+            let is_stated = (*barrier == AUTHORIZATION && has_allow_list)
+                || barrier.stated_by.iter().any(|key| self.has_key(route, key));
+            is_stated
+                && !(self.blocks_other_requests(barrier, winner, protected)
+                    && self.admits_everyone(route, barrier))
         })
+    }
+
+    /// Whether the setting with which `route` states an exception to `barrier` selects no clients.
+    fn admits_everyone(&self, route: usize, barrier: &Barrier) -> bool {
+        let plan = &self.http.routes[route];
+        if barrier.key == ACCESS.key {
+            let has_allow_list = !plan.access.sets()[0].is_unset();
+            has_allow_list && !plan.access.is_allow_list() && !self.has_key(route, "match.client")
+        } else if barrier.key == AUTHORIZATION.key {
+            plan.authorization.as_ref().is_some_and(|policy| policy.allows_everyone())
+        } else {
+            plan.options.auth.is_none()
+        }
+    }
+
+    /// Whether `barrier` rejects requests by a header, a parameter or a client, and the plan `winner`
+    /// names neither that condition nor a part of the path of the plan `protected`.
+    fn blocks_other_requests(&self, barrier: &Barrier, winner: usize, protected: usize) -> bool {
+        let (plan, other) = (&self.plans[winner], &self.plans[protected]);
+        let rejects_all = || {
+            barrier.name == DENIAL.name
+                || barrier.key == ACCESS.key && denies_everyone(&self.route_of(protected).access)
+        };
+        !repeats_tests(plan, other)
+            && rejects_all()
+            && (other.path == PathPattern::Any || !other.path.is_superset_of(&plan.path))
+    }
+
+    fn has_key(&self, route: usize, key: &str) -> bool {
+        self.positions.has(&format!("{}.{key}", self.records[route].path))
     }
 
     /// The parent of the plan `winner`, if its settings can be meant as an exception to the plan
@@ -212,6 +272,34 @@ impl Barriers<'_> {
     fn route_of(&self, plan: usize) -> &RoutePlan {
         &self.http.routes[self.route_indexes[plan]]
     }
+
+    fn hint(&self, barrier: &Barrier, bypass: &Bypass) -> String {
+        // A regex outranks every prefix, and the first of two expressions wins.
+        let route = match self.plans[bypass.winner].path {
+            PathPattern::Regex(_) => "a `path_regex` route above this one",
+            _ => "a route",
+        };
+        let copy = match barrier.name {
+            // On the winning route, a fixed response would block all of its requests.
+            name if name == DENIAL.name => {
+                "replace that route with an entry of `block`, or copy that `respond`"
+            }
+            name if name == CLAIMS.name => "copy that route's `auth` and `require_claims` here, or",
+            _ => "copy that setting here, or",
+        };
+        let parent = self.http.parent_of(self.route_of(bypass.winner));
+        let mut inherited =
+            parent.map(|parent| &parent.access).into_iter().chain([self.rule_access]);
+        let opt_out = if self.blocks_other_requests(barrier, bypass.winner, bypass.protected) {
+            "to serve these requests, let the new route forward them, because an allow list of \
+             everyone is no exception here"
+        } else if barrier.key == ACCESS.key && inherited.any(Access::is_allow_list) {
+            REPEAT_ACCESS
+        } else {
+            barrier.opt_out
+        };
+        format!("{copy} to {route} that has the conditions of both routes; {opt_out}")
+    }
 }
 
 /// The barriers of each route of `http`.
@@ -219,25 +307,8 @@ pub(super) fn of_routes(http: &HttpPlan) -> Vec<Protections> {
     http.routes.iter().map(|route| Protections::barriers_of(route, http.parent_of(route))).collect()
 }
 
-fn hint(barrier: &Barrier, winner: &MatchPlan) -> String {
-    // A regex outranks every prefix, and the first of two expressions wins.
-    let route = match winner.path {
-        PathPattern::Regex(_) => "a `path_regex` route above this one",
-        _ => "a route",
-    };
-    let copy = match barrier.name {
-        // On the winning route, a fixed response would block all of its requests.
-        name if name == DENIAL.name => "copy that `respond`",
-        name if name == CLAIMS.name => "copy that route's `auth` and `require_claims` here, or",
-        _ => "copy that setting here, or",
-    };
-    format!("{copy} to {route} that has the conditions of both routes; {}", barrier.opt_out)
-}
-
-fn share_backend(route: &RoutePlan, other: &RoutePlan) -> bool {
-    let [addresses, others] = [route, other].map(|route| {
-        let backends = route.action.groups().iter().flat_map(|group| &group.pool.backends);
-        backends.map(|backend| &backend.address).collect::<HashSet<_>>()
-    });
-    !addresses.is_disjoint(&others)
+/// Whether `plan` has all conditions of `other` on headers, the query and the client.
+fn repeats_tests(plan: &MatchPlan, other: &MatchPlan) -> bool {
+    other.headers.iter().all(|header| plan.headers.contains(header))
+        && other.conditions.iter().all(|condition| plan.conditions.contains(condition))
 }

@@ -4,6 +4,8 @@ mod ambiguity;
 mod auth_loops;
 mod auto_ban;
 mod barriers;
+mod blanket_exceptions;
+mod block;
 mod cache;
 mod cache_privacy;
 mod cdn;
@@ -12,7 +14,9 @@ mod cors;
 mod fair_queue;
 mod hash_by;
 mod header_rewrites;
+mod inherited_access;
 mod lost_barriers;
+mod outranked_limits;
 mod rewrites;
 mod shadowing;
 mod site_overlaps;
@@ -212,7 +216,9 @@ impl FilterPlanner {
             hash_by::check_rule_key(&http.options, pool, routes, context, diagnostics);
         }
         fair_queue::check(&http.options, pool, routes, context, diagnostics);
-        http.closed_overlaps = shadowing::check(http, routes, diagnostics);
+        http.blocks = block::plans(routes, context, diagnostics);
+        (http.closed_overlaps, http.outranked_limits) =
+            shadowing::check(http, routes, context, diagnostics);
         auth_loops::check(http, routes, context, diagnostics);
         ambiguity::check(http, pool, routes, context, diagnostics);
     }

@@ -3,11 +3,12 @@
 
 use std::collections::HashSet;
 
-use tidegate_http::route::{Bypass, Exceptions, MatchPlan, takeovers};
+use tidegate_http::route::{Bypass, Exceptions, MatchPlan, OverlapSearch};
 use tidegate_proxy::http::Protections;
 use tidegate_proxy::plan::http_plan::HttpPlan;
 
 use super::barriers::{is_barrier, only_adds_slash};
+use super::outranked_limits::Outranked;
 use super::{Diagnostics, RouteRecord};
 use crate::error::quote;
 use crate::syntax::positions::Positions;
@@ -53,10 +54,16 @@ impl<'a> SiteRoutes<'a> {
     }
 
     /// Warns about the sites that bypass a protection other than a barrier. Returns the bypassed routes.
-    pub(super) fn check_protections(&self, diagnostics: &mut Diagnostics<'_>) -> HashSet<usize> {
+    pub(super) fn check_protections(
+        &self,
+        outranked: &Outranked,
+        search: &mut OverlapSearch<'_>,
+        diagnostics: &mut Diagnostics<'_>,
+    ) -> HashSet<usize> {
         let protections = Protections::of_routes(self.http);
-        let bypassed_key = |winner: usize, protected: usize| {
-            let (winner, protected) = (self.route_indexes[winner], self.route_indexes[protected]);
+        let bypassed_key = |winning_plan: usize, protected_plan: usize| {
+            let (winner, protected) =
+                (self.route_indexes[winning_plan], self.route_indexes[protected_plan]);
             if !self.is_site_apart_from(winner, protected)
                 || only_adds_slash(&self.http.routes[winner])
             {
@@ -66,13 +73,14 @@ impl<'a> SiteRoutes<'a> {
                 let owner = self.owner_of(key, protected, &protections);
                 // An error response or a limit for all remaining hosts is not meant for sites.
                 let is_skipped = self.http.routes[owner].is_catch_all()
-                    || is_barrier(key, &self.http.routes[protected]);
+                    || is_barrier(key, &self.http.routes[protected])
+                    || outranked.enforces(key, winning_plan, protected_plan);
                 (!is_skipped).then_some((key, owner))
             })
         };
         let is_protected = |plan: usize| !protections[self.route_indexes[plan]].is_empty();
         let is_weaker = |winner: usize, protected: usize| bypassed_key(winner, protected).is_some();
-        let found = takeovers(self.plans, Exceptions::Skip, usize::MAX, is_protected, is_weaker);
+        let found = search.takeovers(Exceptions::Skip, usize::MAX, is_protected, is_weaker);
         let (mut bypassed, mut reported) = (HashSet::new(), HashSet::new());
         for bypass in self.first_of_each_file(found) {
             let Some((key, protected)) = bypassed_key(bypass.winner, bypass.protected) else {
@@ -95,13 +103,17 @@ impl<'a> SiteRoutes<'a> {
     }
 
     /// Warns about the routes that take requests for a host that another file serves.
-    pub(super) fn check_hosts(&self, diagnostics: &mut Diagnostics<'_>) {
+    pub(super) fn check_hosts(
+        &self,
+        search: &mut OverlapSearch<'_>,
+        diagnostics: &mut Diagnostics<'_>,
+    ) {
         let has_host = |plan: usize| self.plans[plan].host.is_some();
         let is_in_other_file = |winner: usize, shadowed: usize| {
             let [one, other] = [winner, shadowed].map(|plan| self.origin_of(plan));
             one.file_index != other.file_index
         };
-        let found = takeovers(self.plans, Exceptions::Include, 1, has_host, is_in_other_file);
+        let found = search.takeovers(Exceptions::Include, 1, has_host, is_in_other_file);
         for Bypass { protected: shadowed, winner, example } in self.first_of_each_file(found) {
             let message = format!(
                 "{} shadows {} of {} for {}",

@@ -53,7 +53,7 @@ fn value_context(value: &TextValue<'_>) -> Option<Context> {
             Context::Header
         }
         (_, [.., "rewrite_prefix"]) => Context::Rewrite,
-        (_, [.., "match" | "skip", "path" | "path_prefix"] | [.., "strip_prefix"]) => {
+        (_, [.., "match" | "skip" | "unless", "path" | "path_prefix"] | [.., "strip_prefix"]) => {
             Context::PathMatch
         }
         _ => Context::Literal,
@@ -172,7 +172,7 @@ fn check_special_value(value: &TextValue<'_>) -> Option<Problem> {
             Some(Problem::new("is logged literally", "add braces and quotes"))
         }
         [.., "access_log", "output"] => log_output::check(text),
-        [.., "match" | "skip", "path" | "path_prefix"] | [.., "strip_prefix"]
+        [.., "match" | "skip" | "unless", "path" | "path_prefix"] | [.., "strip_prefix"]
             if text.contains('*') =>
         {
             let key = if value.keys.ends_with(&["strip_prefix"]) { "strip" } else { "path" };

@@ -50,7 +50,8 @@ impl RegexBudget {
             return false;
         }
         let dialect = Dialect::for_path(rule.http.path_matching());
-        self.admit_routes(&rule.routes, dialect, path, diagnostics)
+        self.admit_blocks(&rule.block, dialect, path, diagnostics)
+            && self.admit_routes(&rule.routes, dialect, path, diagnostics)
     }
 
     pub(in crate::validate) fn into_regexes(self) -> Vec<SharedRegex> {
@@ -67,7 +68,9 @@ impl RegexBudget {
         for (index, route) in routes.iter().enumerate() {
             let Some(route) = route else { continue };
             let path = format!("{parent_path}.routes[{index}]");
-            let is_admitted = self.admit_match(&route.matches, path_dialect, &path, diagnostics)
+            let field = format!("{path}.match");
+            let is_admitted = self.admit_match(&route.matches, path_dialect, &field, diagnostics)
+                && self.admit_blocks(&route.block, path_dialect, &path, diagnostics)
                 && self.admit_replacements(&route.response_headers, &path, diagnostics)
                 && self.admit_routes(&route.routes, path_dialect, &path, diagnostics);
             if !is_admitted {
@@ -77,16 +80,30 @@ impl RegexBudget {
         true
     }
 
-    fn admit_match(
+    fn admit_blocks(
         &mut self,
-        matches: &file::Match,
+        blocks: &[Option<file::Block>],
         path_dialect: Dialect,
         path: &str,
         diagnostics: &mut Diagnostics<'_>,
     ) -> bool {
+        let mut all =
+            blocks.iter().flatten().flat_map(|block| block.matches.iter().chain(&block.unless));
+        all.all(|matches| {
+            self.admit_match(matches, path_dialect, &format!("{path}.block"), diagnostics)
+        })
+    }
+
+    fn admit_match(
+        &mut self,
+        matches: &file::Match,
+        path_dialect: Dialect,
+        field: &str,
+        diagnostics: &mut Diagnostics<'_>,
+    ) -> bool {
         for text in matches.path_regex.iter().flatten() {
             if let Err(excess) = self.add(text, path_dialect) {
-                excess.report(&format!("{path}.match.path_regex"), diagnostics);
+                excess.report(&format!("{field}.path_regex"), diagnostics);
                 return false;
             }
         }
@@ -95,7 +112,7 @@ impl RegexBudget {
                 && let Some(text) = &test.regex
                 && let Err(excess) = self.add(text, Dialect::Value)
             {
-                excess.report(&format!("{path}.match"), diagnostics);
+                excess.report(field, diagnostics);
                 return false;
             }
         }

@@ -2,12 +2,11 @@
 
 use std::collections::HashSet;
 
-use tidegate_limits::{Access, NetworkSet};
+use tidegate_limits::Access;
 use tidegate_proxy::RuleSpec;
 use tidegate_proxy::plan::http_plan::RoutePlan;
 
 use crate::validate::Diagnostics;
-use crate::validate::route_context::RouteRecord;
 
 /// Warns about the first network that both `allow` and `deny` list. `path` is the field of the rule
 /// or route.
@@ -59,36 +58,5 @@ pub(super) fn check_proxies(
         let hint = "list the clients' networks; to block direct connections, use a firewall or \
                     `require.headers`";
         diagnostics.warn(&format!("{path}.access.allow"), message, hint);
-    }
-}
-
-/// Warns about the routes of `rule` whose allow list tries to replace an inherited one.
-pub(super) fn check_inherited(
-    rule: &RuleSpec,
-    records: &[RouteRecord<'_>],
-    diagnostics: &mut Diagnostics<'_>,
-) {
-    let Some(http) = &rule.http else { return };
-    let is_open =
-        |allow: &NetworkSet| !allow.has_file() && allow.iter().any(|n| n.prefix_len() == 0);
-    let restricts = |access: &Access| !is_open(access.sets()[0]) && *access != Access::default();
-    let restricted_count = http.routes.iter().filter(|route| restricts(&route.access)).count();
-    for (route, record) in http.routes.iter().zip(records) {
-        let [allow, deny] = route.access.sets();
-        if allow.is_unset() {
-            continue;
-        }
-        let parent = http.parent_of(route).map(|parent| &parent.access);
-        // An open list can also declare an exception to the list of a sibling.
-        let may_be_exception = restricted_count > usize::from(parent.is_some_and(restricts));
-        let tries_to_open = is_open(allow) && deny.is_unset() && !may_be_exception;
-        let mut inherited = parent.into_iter().chain([&rule.access]).map(|list| list.sets()[0]);
-        if inherited.any(|outer| {
-            !outer.is_unset() && !is_open(outer) && (tries_to_open || outer.never_overlaps(allow))
-        }) {
-            let message = "admits no further clients, because the inherited `access` also applies";
-            let hint = "move the inherited list to the routes that need it";
-            diagnostics.warn(&format!("{}.access.allow", record.path), message, hint);
-        }
     }
 }

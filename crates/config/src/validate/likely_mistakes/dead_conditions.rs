@@ -1,5 +1,6 @@
 //! Reports the conditions that no real request meets, such as `path: /users/{id}`. On a route
-//! that restricts access they are errors, because its requests go to another route unchecked.
+//! that restricts access, and in the `match` of a `block` entry, they are errors, because the
+//! intended requests would be served unchecked.
 
 use std::collections::HashMap;
 
@@ -30,6 +31,11 @@ pub(in crate::validate) fn report(
     }
     for mut error in std::mem::take(&mut diagnostics.dead_conditions) {
         let route = error.field.split_once(".match.").map(|(route, _)| route);
+        if route.is_some_and(|entry| entry.contains(".block")) {
+            error.message += ", so this entry does not block the intended requests";
+            diagnostics.errors.push(error);
+            continue;
+        }
         match route.and_then(|route| barriers.get(route)) {
             Some(name) => {
                 error.message += &format!(", so requests bypass this route's {name}");

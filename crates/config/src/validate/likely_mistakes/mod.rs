@@ -41,7 +41,6 @@ pub(super) fn check(
             matches::check(route, &record.path, diagnostics);
             https::check_redirect(rule, route, &record.path, diagnostics);
         }
-        access::check_inherited(rule, &routes[i], diagnostics);
         matches::check_identity_headers(http, &rule_path, diagnostics);
         matches::check_letter_case(http, &routes[i], diagnostics);
     }

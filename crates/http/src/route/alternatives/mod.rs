@@ -154,6 +154,22 @@ impl Alternatives {
         }
     }
 
+    /// Like [`Alternatives::new`] for protected routes. The readings also vary the parts of a request
+    /// that only the `others` test, although the router does not have those plans.
+    pub(super) fn with_conditions_of(
+        plans: &[(usize, MatchPlan)],
+        others: &[(usize, MatchPlan)],
+    ) -> Self {
+        let own = Self::new(plans, true);
+        if others.is_empty() {
+            return own;
+        }
+        Self {
+            case_insensitive: own.case_insensitive,
+            ..Self::new(&[plans, others].concat(), true)
+        }
+    }
+
     /// Looks up every combination of host, method, path, query and headers that a lenient backend may
     /// read `request` as. Passes each result to `visitor`, including duplicates and the request's
     /// actual route. Returns `None` if there are too many combinations to examine.

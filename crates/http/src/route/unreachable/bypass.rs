@@ -5,21 +5,20 @@
 //! on a header or the query does not make an exception, because any client can meet it.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use super::path_search::{PathSearch, TooComplex};
+use super::automaton::TooComplex;
+use super::path_search::PathSearch;
 use super::shadowed::{WildcardPorts, host_on_shared_port, overlaps};
+use super::stem_index::StemIndex;
 use super::{covers, covers_methods};
 use crate::route::rank::Rank;
-use crate::route::{HostPattern, MatchPlan, PathPattern};
+use crate::route::{MatchPlan, PathPattern};
 
-/// The work that any rule may take, in comparisons of two routes.
-const BASE_BUDGET: usize = 2_000_000;
-/// The work that each route adds to the budget, which keeps the total linear.
-const BUDGET_PER_ROUTE: usize = 200;
-/// The cost of one state of a path search, in comparisons.
-const STATE_COST: usize = 10;
+/// The work that the searches in one rule may take. A step compares two routes, or advances one path
+/// pattern by a character.
+pub const MAX_SEARCH_STEPS: usize = 100_000_000;
 /// Relative paths that no route names, in the shapes that common captures accept.
 const ARBITRARY_PAGES: [&str; 8] = [
     "anypage",
@@ -49,7 +48,7 @@ pub struct Bypass {
     pub example: Option<String>,
 }
 
-/// Whether [`takeovers`] also returns exceptions.
+/// Whether [`OverlapSearch::takeovers`] also returns exceptions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exceptions {
     /// An exception counts like any other route.
@@ -58,113 +57,170 @@ pub enum Exceptions {
     Skip,
 }
 
-/// Finds at most one bypass for each of the `plans` that `is_protected`. `is_weaker` receives the
-/// indexes of a winner and a protected route, and returns whether the winner lacks a protection.
-pub fn bypasses(
-    plans: &[MatchPlan],
-    is_protected: impl Fn(usize) -> bool,
-    is_weaker: impl Fn(usize, usize) -> bool,
-) -> Vec<Bypass> {
-    let mut found = Vec::new();
-    if !(0..plans.len()).any(&is_protected) {
-        return found;
-    }
-    let mut search = PathSearch::new(plans[0].matching);
-    let stems = Vec::from_iter(plans.iter().map(|plan| search.stem(&plan.path)));
-    let all = StemIndex::new(plans, &stems, |_| true);
-    let mut unreported = StemIndex::new(plans, &stems, is_protected);
-    let mut analysis = Analysis { plans, stems: &stems, all, search, comparisons: 0 };
-    let ports = WildcardPorts::new(plans);
-    for (winner, plan) in plans.iter().enumerate() {
-        let (stem, reported) = (stems[winner].as_str(), found.len());
-        let mut hosts =
-            plan.host.as_ref().map(|host| ports.broader_hosts(host)).unwrap_or_default();
-        hosts.push(plan.host.clone());
-        let candidates = hosts
-            .iter()
-            .flat_map(|host| unreported.above(host, stem).chain(unreported.below(host, stem)));
-        for protected in candidates {
-            if analysis.work() > BASE_BUDGET + winner * BUDGET_PER_ROUTE {
-                break;
-            }
-            analysis.comparisons += 1;
-            if precedes(plans, winner, protected)
-                && overlaps(plan, &plans[protected])
-                && is_weaker(winner, protected)
-                && let Some(example) =
-                    analysis.lost_path(winner, protected, Exceptions::Skip).transpose()
-            {
-                found.push(Bypass { protected, winner, example: example.ok() });
-            }
-        }
-        // A reported route leaves the index, so that it gets no second report.
-        for &Bypass { protected, .. } in &found[reported..] {
-            unreported.remove(&plans[protected].host, &stems[protected], protected);
-        }
-    }
-    found
-}
-
-/// Like [`bypasses`], but finds up to `max_per_winner` bypasses for each winner. A winner with its
-/// own host also counts as a bypass of a route that serves all remaining hosts.
-pub fn takeovers(
-    plans: &[MatchPlan],
-    exceptions: Exceptions,
-    max_per_winner: usize,
-    is_protected: impl Fn(usize) -> bool,
-    is_weaker: impl Fn(usize, usize) -> bool,
-) -> Vec<Bypass> {
-    let mut found = Vec::new();
-    if !(0..plans.len()).any(&is_protected) {
-        return found;
-    }
-    let mut search = PathSearch::new(plans[0].matching);
-    let stems = Vec::from_iter(plans.iter().map(|plan| search.stem(&plan.path)));
-    let all = StemIndex::new(plans, &stems, |_| true);
-    let index = StemIndex::new(plans, &stems, is_protected);
-    let mut analysis = Analysis { plans, stems: &stems, all, search, comparisons: 0 };
-    let ports = WildcardPorts::new(plans);
-    for (winner, plan) in plans.iter().enumerate() {
-        let (stem, reported) = (stems[winner].as_str(), found.len());
-        let broader = plan.host.as_ref().map(|host| ports.broader_hosts(host)).unwrap_or_default();
-        let hosts = [&plan.host].into_iter().chain(&broader);
-        for protected in
-            hosts.flat_map(|host| index.above(host, stem).chain(index.below(host, stem)))
-        {
-            // Half of the budget is reserved for the first bypass of each winner.
-            let count = found.len() - reported;
-            let budget = if count == 0 { BASE_BUDGET } else { BASE_BUDGET / 2 };
-            if count == max_per_winner || analysis.work() > budget + winner * BUDGET_PER_ROUTE {
-                break;
-            }
-            analysis.comparisons += 1;
-            let other = &plans[protected];
-            let exceptions =
-                if is_other_site(plan, other) { Exceptions::Include } else { exceptions };
-            if precedes(plans, winner, protected)
-                && overlaps(plan, other)
-                && is_weaker(winner, protected)
-                && let Some(example) = analysis.lost_path(winner, protected, exceptions).transpose()
-            {
-                found.push(Bypass { protected, winner, example: example.ok() });
-            }
-        }
-    }
-    found
-}
-
-struct Analysis<'p> {
+/// Searches the routes of one rule for requests that one route takes from another. The searches share
+/// their caches and a limit on their work.
+pub struct OverlapSearch<'p> {
     plans: &'p [MatchPlan],
-    stems: &'p [String],
-    all: StemIndex<'p>,
+    /// The stem of each plan's path. It is empty until a search needs it.
+    stems: Vec<String>,
+    all: StemIndex,
     search: PathSearch<'p>,
     comparisons: usize,
+    max_steps: usize,
+    is_complete: bool,
 }
 
-impl Analysis<'_> {
-    /// The part of the budget that has been used, in comparisons of two routes.
-    fn work(&self) -> usize {
-        self.comparisons + self.search.visited_states * STATE_COST
+/// The pairs that a search still needs after it has examined a pair.
+enum Next {
+    Continue,
+    SkipWinner,
+    SkipProtected,
+}
+
+impl<'p> OverlapSearch<'p> {
+    /// Prepares searches among `plans`, which together may take `max_steps`.
+    pub fn new(plans: &'p [MatchPlan], max_steps: usize) -> Self {
+        let matching = plans.first().map(|plan| plan.matching).unwrap_or_default();
+        OverlapSearch {
+            plans,
+            stems: Vec::new(),
+            all: StemIndex::default(),
+            search: PathSearch::new(matching),
+            comparisons: 0,
+            max_steps,
+            is_complete: true,
+        }
+    }
+
+    /// Whether no search so far has stopped at the limit. Otherwise results are missing, which the
+    /// caller must report.
+    pub fn is_complete(&self) -> bool {
+        self.is_complete
+    }
+
+    /// Finds at most one bypass for each plan that `is_protected`. `is_weaker` receives the indexes of
+    /// a winner and a protected route, and returns whether the winner lacks a protection.
+    pub fn bypasses(
+        &mut self,
+        is_protected: impl Fn(usize) -> bool,
+        is_weaker: impl Fn(usize, usize) -> bool,
+    ) -> Vec<Bypass> {
+        let mut found = Vec::new();
+        self.visit_pairs(is_protected, is_weaker, |search, winner, protected| {
+            let Some(bypass) = search.bypass(winner, protected, Exceptions::Skip) else {
+                return Next::Continue;
+            };
+            found.push(bypass);
+            Next::SkipProtected
+        });
+        found
+    }
+
+    /// Like [`OverlapSearch::bypasses`], but finds up to `max_per_winner` bypasses for each winner. A
+    /// winner with its own host also counts as a bypass of a route that serves all remaining hosts.
+    pub fn takeovers(
+        &mut self,
+        exceptions: Exceptions,
+        max_per_winner: usize,
+        is_protected: impl Fn(usize) -> bool,
+        is_weaker: impl Fn(usize, usize) -> bool,
+    ) -> Vec<Bypass> {
+        let (plans, mut found) = (self.plans, Vec::new());
+        let mut counts = vec![0; plans.len()];
+        self.visit_pairs(is_protected, is_weaker, |search, winner, protected| {
+            let is_site = is_other_site(&plans[winner], &plans[protected]);
+            let exceptions = if is_site { Exceptions::Include } else { exceptions };
+            if let Some(bypass) = search.bypass(winner, protected, exceptions) {
+                found.push(bypass);
+                counts[winner] += 1;
+            }
+            if counts[winner] == max_per_winner { Next::SkipWinner } else { Next::Continue }
+        });
+        found
+    }
+
+    /// For each plan that `is_outer`, lists the plans that outrank it and match only paths that it
+    /// matches too, as `/api/health` does for `/api`. A plan without such plans is omitted.
+    pub fn inner_routes(
+        &mut self,
+        is_outer: impl Fn(usize) -> bool,
+    ) -> BTreeMap<usize, Vec<usize>> {
+        let mut found: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        self.visit_pairs(
+            is_outer,
+            |_, _| true,
+            |search, winner, outer| {
+                if search.is_inside(winner, outer) == Ok(true) {
+                    found.entry(outer).or_default().push(winner);
+                }
+                Next::Continue
+            },
+        );
+        found
+    }
+
+    /// Calls `visit` for each winner that may take requests from a protected plan, and `is_weaker`.
+    fn visit_pairs(
+        &mut self,
+        is_protected: impl Fn(usize) -> bool,
+        is_weaker: impl Fn(usize, usize) -> bool,
+        mut visit: impl FnMut(&mut Self, usize, usize) -> Next,
+    ) {
+        let plans = self.plans;
+        if !(0..plans.len()).any(&is_protected) {
+            return;
+        }
+        if self.stems.is_empty() {
+            self.stems = plans.iter().map(|plan| self.search.stem(&plan.path)).collect();
+            self.all = StemIndex::new(plans, &self.stems, |_| true);
+        }
+        let mut index = StemIndex::new(plans, &self.stems, is_protected);
+        let ports = WildcardPorts::new(plans);
+        for (winner, plan) in plans.iter().enumerate() {
+            let (stem, mut finished) = (self.stems[winner].clone(), Vec::new());
+            let broader =
+                plan.host.as_ref().map(|host| ports.broader_hosts(host)).unwrap_or_default();
+            let hosts = [&plan.host].into_iter().chain(&broader);
+            for protected in
+                hosts.flat_map(|host| index.above(host, &stem).chain(index.below(host, &stem)))
+            {
+                if !self.has_steps_left() {
+                    return;
+                }
+                self.comparisons += 1;
+                if !precedes(plans, winner, protected)
+                    || !overlaps(plan, &plans[protected])
+                    || !is_weaker(winner, protected)
+                {
+                    continue;
+                }
+                match visit(self, winner, protected) {
+                    Next::Continue => {}
+                    Next::SkipWinner => break,
+                    Next::SkipProtected => finished.push(protected),
+                }
+            }
+            for protected in finished {
+                index.remove(&plans[protected].host, &self.stems[protected], protected);
+            }
+        }
+    }
+
+    /// Whether the search may go on. If not, it is marked as incomplete.
+    fn has_steps_left(&mut self) -> bool {
+        self.is_complete &= self.comparisons + self.search.steps <= self.max_steps;
+        self.is_complete
+    }
+
+    /// Returns a bypass unless `winner` provably takes no requests from `protected`.
+    fn bypass(
+        &mut self,
+        winner: usize,
+        protected: usize,
+        exceptions: Exceptions,
+    ) -> Option<Bypass> {
+        let example = self.lost_path(winner, protected, exceptions).transpose()?;
+        Some(Bypass { protected, winner, example: example.ok() })
     }
 
     /// A path for which `winner` takes requests from `protected`.
@@ -174,13 +230,13 @@ impl Analysis<'_> {
         protected: usize,
         exceptions: Exceptions,
     ) -> Result<Option<String>, TooComplex> {
-        let (plans, stems) = (self.plans, self.stems);
+        let plans = self.plans;
         let (plan, other) = (&plans[winner], &plans[protected]);
         // One stem starts with the other, so the greater one is the longer one.
-        let stem = stems[winner].as_str().max(stems[protected].as_str());
+        let stem = self.stems[winner].as_str().max(&self.stems[protected]).to_owned();
         let on_port = host_on_shared_port(&plan.host, other).map(Some);
         let mut excluded = Vec::new();
-        while let Some(path) = self.search.find(stem, &[&plan.path, &other.path], &excluded)? {
+        while let Some(path) = self.search.find(&stem, &[&plan.path, &other.path], &excluded)? {
             // The result does not depend on the path, so it is checked only in the first round.
             if exceptions == Exceptions::Skip
                 && excluded.is_empty()
@@ -214,9 +270,8 @@ impl Analysis<'_> {
         let plans = self.plans;
         let (plan, other) = (&plans[winner], &plans[protected]);
         let has_same_scope = plan.host == other.host && covers_methods(plan, other);
-        let only_adds_conditions = has_same_scope
-            && !covers(plan, other)
-            && self.search.find(&self.stems[protected], &[&other.path], &[&plan.path])?.is_none();
+        let only_adds_conditions =
+            has_same_scope && !covers(plan, other) && self.is_inside(protected, winner)?;
         let takes_subtree = has_same_scope
             && matches!(other.path, PathPattern::Any | PathPattern::Prefix(_))
             && matches!(plan.path, PathPattern::Regex(_))
@@ -224,61 +279,13 @@ impl Analysis<'_> {
         Ok(!only_adds_conditions
             && !takes_subtree
             && covers(other, plan)
-            && self.search.find(&self.stems[winner], &[&plan.path], &[&other.path])?.is_none())
-    }
-}
-
-/// Routes by host and by the stem of their paths. Two routes can match the same path only if one stem
-/// starts with the other.
-pub(super) struct StemIndex<'p>(HashMap<Option<HostPattern>, BTreeMap<&'p str, BTreeSet<usize>>>);
-
-impl<'p> StemIndex<'p> {
-    pub(super) fn new(
-        plans: &[MatchPlan],
-        stems: &'p [String],
-        is_included: impl Fn(usize) -> bool,
-    ) -> Self {
-        let mut index = StemIndex(HashMap::new());
-        for route in (0..plans.len()).filter(|route| is_included(*route)) {
-            let by_stem = index.0.entry(plans[route].host.clone()).or_default();
-            by_stem.entry(&stems[route]).or_default().insert(route);
-        }
-        index
+            && self.is_inside(winner, protected)?)
     }
 
-    /// The routes of `host` whose stem is a prefix of `path`.
-    pub(super) fn above<'a>(
-        &'a self,
-        host: &Option<HostPattern>,
-        path: &'a str,
-    ) -> impl Iterator<Item = usize> {
-        self.0.get(host).into_iter().flat_map(move |by_stem| {
-            (1..=path.len()).filter_map(move |end| by_stem.get(path.get(..end)?)).flatten().copied()
-        })
-    }
-
-    /// The routes of `host` whose stem extends `stem`.
-    pub(super) fn below(
-        &self,
-        host: &Option<HostPattern>,
-        stem: &'p str,
-    ) -> impl Iterator<Item = usize> {
-        // In sorted order, the extensions of a stem directly follow it.
-        let following = self.0.get(host).into_iter().flat_map(move |by_stem| by_stem.range(stem..));
-        following
-            .skip_while(move |(other, _)| **other == stem)
-            .take_while(move |(other, _)| other.starts_with(stem))
-            .flat_map(|(_, routes)| routes.iter().copied())
-    }
-
-    fn remove(&mut self, host: &Option<HostPattern>, stem: &str, route: usize) {
-        if let Some(by_stem) = self.0.get_mut(host)
-            && let Some(routes) = by_stem.get_mut(stem)
-            && routes.remove(&route)
-            && routes.is_empty()
-        {
-            by_stem.remove(stem);
-        }
+    /// Whether the plan `outer` matches every path that the plan `inner` matches.
+    fn is_inside(&mut self, inner: usize, outer: usize) -> Result<bool, TooComplex> {
+        let (required, excluded) = (&self.plans[inner].path, &self.plans[outer].path);
+        Ok(self.search.find(&self.stems[inner], &[required], &[excluded])?.is_none())
     }
 }
 
@@ -324,5 +331,25 @@ pub(super) fn matches(pattern: &PathPattern, path: &str) -> bool {
             .strip_prefix(prefix.as_str())
             .is_some_and(|rest| rest.is_empty() || rest.starts_with('/')),
         PathPattern::Regex(regex) => regex.is_match(path),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn plans(regexes: impl IntoIterator<Item = String>) -> Vec<MatchPlan> {
+        let paths = regexes.into_iter().map(|text| PathPattern::regex(&text).unwrap());
+        paths.map(|path| MatchPlan { path, ..MatchPlan::default() }).collect()
+    }
+
+    #[test]
+    fn search_that_reaches_its_limit_is_incomplete() {
+        let plans = plans((0..10).map(|n| format!("^/[a-z]+/{n}$")).chain(["/9$".to_owned()]));
+        for (max_steps, expected) in [(100, (0, false)), (MAX_SEARCH_STEPS, (1, true))] {
+            let mut search = OverlapSearch::new(&plans, max_steps);
+            let found = search.takeovers(Exceptions::Include, usize::MAX, |_| true, |_, _| true);
+            assert_eq!((found.len(), search.is_complete()), expected);
+        }
     }
 }

@@ -1,14 +1,17 @@
 //! Routes that no request can reach, for `tidegate check`.
 
+mod automaton;
 mod bypass;
 mod path_search;
 mod shadowed;
 mod shared_requests;
+mod stem_index;
+mod symbol_set;
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
-pub use bypass::{Bypass, Exceptions, bypasses, takeovers};
+pub use bypass::{Bypass, Exceptions, MAX_SEARCH_STEPS, OverlapSearch};
 use path_search::PathSearch;
 pub use shared_requests::shared_requests;
 
@@ -66,6 +69,11 @@ impl PathPattern {
     pub fn matches_no_path(&self) -> bool {
         let PathPattern::Regex(regex) = self else { return false };
         regex.compiled.matches_no_path(|| self.search_finds_no_path(regex))
+    }
+
+    /// The shortest path that the pattern matches, if a search finds one.
+    pub fn shortest_path(&self, matching: PathMatching) -> Option<String> {
+        PathSearch::new(matching).find("/", &[self], &[]).ok()?
     }
 
     fn search_finds_no_path(&self, regex: &PathRegex) -> bool {

@@ -4,10 +4,12 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use super::bypass::{StemIndex, matches, precedes, shared_conditions};
+use super::automaton::TooComplex;
+use super::bypass::{matches, precedes, shared_conditions};
 use super::covers;
-use super::path_search::{PathSearch, TooComplex};
+use super::path_search::PathSearch;
 use super::shadowed::{WildcardPorts, match_key, overlaps};
+use super::stem_index::StemIndex;
 use crate::route::{HostPattern, MatchPlan};
 
 /// Stands for the methods that no route lists.
@@ -46,7 +48,7 @@ pub fn shared_requests(
 struct Side<'p> {
     plans: &'p [MatchPlan],
     stems: &'p [String],
-    index: StemIndex<'p>,
+    index: StemIndex,
     ports: WildcardPorts<'p>,
     /// For each route, the route of the other router that has the same match.
     twins: Vec<Option<usize>>,

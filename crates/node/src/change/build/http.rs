@@ -90,6 +90,7 @@ pub(super) fn build(
     let mut rule = HttpRule::new(http, default_route, routes, cache)?;
     if let Some(old) = previous.rule {
         rule.unrouted = Arc::clone(&old.unrouted);
+        rule.continue_block_counts(old);
     }
     if let Some(store) = rule.cache_store() {
         // The running routes keep their responses, so this is safe even if the reload fails.

@@ -8,7 +8,7 @@ use tidegate_limits::request_limits::MAX_REQUEST_LIMITS;
 use crate::explain::report::Explanation;
 use crate::http::error::RequestReason;
 use crate::http::filter::HeadersContext;
-use crate::http::filter::ambiguity::{Finding, examine};
+use crate::http::filter::ambiguity::{Finding, examine, find_sets};
 use crate::http::request::{Request, RequestReader};
 use crate::http::route::Route;
 
@@ -45,9 +45,16 @@ pub(super) fn describe(
         http: reader.http,
         route,
     };
+    // A route's settings cannot allow a request that `block` is unable to check.
+    if let Some(blocks) = &reader.http.blocks
+        && is_rejected
+        && !find_sets(&cx, &blocks.sets).is_complete
+    {
+        return out.note(&describe_finding(&cx, &Finding::Unknown));
+    }
     let mut has_conflict = false;
     examine(&cx, &mut |finding| {
-        has_conflict |= !matches!(finding, Finding::Limits { .. });
+        has_conflict |= !matches!(finding, Finding::Limits { .. } | Finding::Outranked { .. });
         out.note(&describe_finding(&cx, &finding));
     });
     if is_rejected && !has_conflict {
@@ -64,6 +71,12 @@ fn describe_finding(cx: &HeadersContext<'_>, finding: &Finding<'_>) -> String {
     let (reading, result) = match finding {
         Finding::Limits { route, reading, .. } => {
             (reading, format!("selects {}, whose limits apply too", label(route)))
+        }
+        Finding::Outranked { route, .. } => {
+            return format!(
+                "{} also matches and shares a backend, so its limits apply too",
+                label(route)
+            );
         }
         Finding::Protection { key, route, reading } => {
             (reading, format!("selects {}, whose {key} it would bypass", label(route)))

@@ -9,7 +9,7 @@ use super::ambiguity;
 use crate::explain::limits::add_concurrency;
 use crate::explain::report::{Candidate, Explanation};
 use crate::http::request::{Request, RequestReader};
-use crate::http::rule::matches::match_plans;
+use crate::http::rule::matches::all_match_plans;
 use crate::outcome::Reason;
 
 pub(super) fn describe(reader: &RequestReader<'_>, request: &Request, out: &mut Explanation) {
@@ -25,6 +25,8 @@ pub(super) fn describe(reader: &RequestReader<'_>, request: &Request, out: &mut 
         out.access = "banned".to_owned();
     } else if has_reason(Reason::AccessDenied) {
         out.access = request.head.with_head(|head| describe_denial(reader, request, head));
+    } else if let Some(entry) = &request.blocked_by {
+        out.access = format!("denied by the `block` entry `{}`", entry.name);
     }
     // Only the response to a preflight is a rejection with this reason.
     let is_preflight = has_reason(Reason::Ok);
@@ -81,13 +83,8 @@ fn describe_routes(
     };
     let selected = plan.routes.iter().position(|route| Some(&route.name) == out.route.as_ref());
     let matching = plan.options.path_matching;
-    let matches = plan.routes.iter().enumerate().flat_map(|(index, route)| {
-        let plans = match_plans(&route.matches, matching).unwrap_or_default();
-        plans.into_iter().map(move |plan| (index, plan))
-    });
-    for (index, why) in
-        unselected_routes(&Vec::from_iter(matches), selected, head, &path, &request.client.ip())
-    {
+    let matches = all_match_plans(plan);
+    for (index, why) in unselected_routes(&matches, selected, head, &path, &request.client.ip()) {
         let parent = selected.and_then(|selected| plan.routes[selected].parent);
         let why = match parent {
             Some(parent) if parent.index == index => "is the parent of the selected route".into(),

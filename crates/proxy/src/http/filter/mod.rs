@@ -9,13 +9,15 @@
 //! 3. `Filter::on_response` runs for every final response, whether proxied or local. It also runs
 //!    if an earlier filter ended the request before this filter's other hooks.
 //!
-//! `RuleFilters::on_route` runs before these hooks, for decisions that involve all routes of a rule.
+//! `RuleFilters::on_route` and `block::check` run before these hooks, for decisions that involve all
+//! routes of a rule.
 
 mod access;
 mod alt_svc;
 pub(super) mod ambiguity;
 pub(super) mod auth;
 mod auto_ban;
+pub(super) mod block;
 mod cache;
 mod client_cert;
 mod compression;

@@ -38,6 +38,7 @@ use super::error::ProxyError;
 use super::oidc::Endpoint;
 use super::request::grpc_call::GrpcCall;
 use super::route::Route;
+use super::rule::blocks::Block;
 use super::sticky::Binding;
 use super::stream::RequestBody;
 use super::trace::Trace;
@@ -90,6 +91,8 @@ pub(super) struct Request {
     pub(super) captures: Option<Box<Captures>>,
     /// Set if the request was rejected while it was read.
     pub(super) rejection: Option<ProxyError>,
+    /// The entry of `block` that has rejected the request.
+    pub(super) blocked_by: Option<Arc<Block>>,
     /// The key authorization, if the request fetches an http-01 token. It then has no route.
     pub(super) acme_response: Option<Box<str>>,
     /// Set by the rate limit filter.
@@ -200,6 +203,7 @@ impl Request {
             route_index: None,
             captures: None,
             rejection: None,
+            blocked_by: None,
             acme_response: None,
             limit_keys: None,
             has_second_limit_keys: false,

@@ -21,7 +21,7 @@ use super::{AuthState, OidcState, Request};
 use crate::http::error::{ProxyError, RequestReason};
 use crate::http::fetch::UploadError;
 use crate::http::filter::auth::oidc;
-use crate::http::filter::{Filter, HeadersContext, RoutingContext, ambiguity};
+use crate::http::filter::{Filter, HeadersContext, RoutingContext, ambiguity, block};
 use crate::http::oidc::Endpoint;
 use crate::http::oidc::cookies::SplitCookies;
 use crate::http::plaintext;
@@ -244,12 +244,6 @@ impl RequestReader<'_> {
         if !self.http.options.path_matching.accepts(head.path) {
             return Err(ProxyError::client(400, RequestReason::BadPath));
         }
-        if self.http.oidc.is_some()
-            && let Some(endpoint) = Endpoint::of(&normal_path)
-            && self.route_reserved_path(endpoint, head, origin, oidc_cookies, request)?
-        {
-            return Ok(());
-        }
         let (trusted_fields, filtered_head);
         let routed_head = if !origin.trusted && self.http.matches_trusted_header {
             trusted_fields = self.fields_from_untrusted_peer(head.fields);
@@ -267,6 +261,15 @@ impl RequestReader<'_> {
             rule: self.rule,
             http: self.http,
         };
+        if let Some(blocks) = &self.http.blocks {
+            block::check(blocks, &routing, request)?;
+        }
+        if self.http.oidc.is_some()
+            && let Some(endpoint) = Endpoint::of(&normal_path)
+            && self.route_reserved_path(endpoint, head, origin, oidc_cookies, request)?
+        {
+            return Ok(());
+        }
         self.http.filters.on_route(&routing, request)?;
         let route = self.http.route_at(index);
         let route = route.ok_or_else(|| ProxyError::client(404, Reason::NoRoute))?;

@@ -6,13 +6,15 @@ use std::sync::Arc;
 
 use tidegate_http::route::PathPattern;
 
+use super::blocked_paths::{blocked_paths, blocked_samples};
+use super::index_pages::{publishes_directory, unprotected_directory};
 use super::rewrite_targets::{RewriteTargets, has_fixed_start, target_pattern};
 use super::{PrefixRewrite, Protections, Route};
 use crate::http::rule::plan_error::HttpPlanError;
-use crate::plan::http_plan::{PathMatch, RoutePlan};
+use crate::plan::http_plan::{HttpPlan, PathMatch, RoutePlan};
 
 /// A path segment that no route names.
-const ARBITRARY_PAGE: &str = "anypage";
+pub(super) const ARBITRARY_PAGE: &str = "anypage";
 
 /// How a route's backend paths relate to those of the other routes of its rule.
 #[derive(Default)]
@@ -93,29 +95,30 @@ pub fn maps_to_backend_root(plan: &RoutePlan) -> bool {
 }
 
 /// Fills in the mappings and the rewrite targets of all `routes` of a rule. They are in the order of
-/// `plans`, followed by the default backends.
+/// `plan`, followed by the default backends.
 pub(in crate::http) fn link_aliases(
-    plans: &[RoutePlan],
+    plan: &HttpPlan,
     routes: &mut [&mut Route],
 ) -> Result<(), HttpPlanError> {
-    if routes.iter().any(|route| route.is_protected()) {
-        link_mappings(routes);
-        link_rewrite_targets(plans, routes)
+    if !plan.blocks.is_empty() || routes.iter().any(|route| route.is_protected()) {
+        link_mappings(plan, routes);
+        link_rewrite_targets(plan, routes)
             .map_err(|error| HttpPlanError::RewriteTargets(Box::new(error)))?;
     }
     Ok(())
 }
 
-fn link_mappings(routes: &mut [&mut Route]) {
+fn link_mappings(plan: &HttpPlan, routes: &mut [&mut Route]) {
     let mut prefixes: HashMap<String, BTreeSet<PrefixRewrite>> = HashMap::new();
     // The prefixes of the routes that protect a whole backend.
     let mut roots: HashMap<String, BTreeSet<PrefixRewrite>> = HashMap::new();
     let blocking = routes.iter().filter(|route| route.is_blocking());
-    let blocked = Vec::from_iter(blocking.flat_map(|route| &route.aliases.named_targets));
+    let fixed_errors = blocking.flat_map(|route| &route.aliases.named_targets);
+    let blocked = BTreeSet::from_iter(fixed_errors.map(String::as_str).chain(blocked_paths(plan)));
     for route in routes.iter() {
         let Some(prefix) = &route.prefix else { continue };
         let protects_part = route.is_protected() && !route.aliases.is_whole_backend;
-        // A fixed error below the prefix hides a path of this route's backends.
+        // A fixed error or a `block` entry below the prefix hides a path of this route's backends.
         let table = if protects_part || blocked.iter().any(|path| path.starts_with(&prefix.strip)) {
             &mut prefixes
         } else if route.is_protected() {
@@ -144,10 +147,8 @@ fn link_mappings(routes: &mut [&mut Route]) {
     }
 }
 
-fn link_rewrite_targets(
-    plans: &[RoutePlan],
-    routes: &mut [&mut Route],
-) -> Result<(), HttpPlanError> {
+fn link_rewrite_targets(rule: &HttpPlan, routes: &mut [&mut Route]) -> Result<(), HttpPlanError> {
+    let plans = &rule.routes;
     if plans.iter().all(|plan| plan.rewrite.is_none()) {
         return Ok(());
     }
@@ -160,7 +161,8 @@ fn link_rewrite_targets(
     for (index, plan) in plans.iter().enumerate() {
         let protected = &*routes[index];
         let Some(rewrite) = &plan.rewrite else { continue };
-        if !protected.is_protected() {
+        let samples = blocked_samples(rule, plan);
+        if !protected.is_protected() && samples.is_empty() {
             continue;
         }
         let sharing = backend_names(protected).filter_map(|name| by_backend.get(&name));
@@ -176,10 +178,18 @@ fn link_rewrite_targets(
         // The root, and a page that an open route names, such as a front controller, are public.
         paths.retain(|target| {
             let PathMatch::Exact(path) = target else { return true };
+            // The index page of a single-page application is the same resource as its directory.
+            let directory = unprotected_directory(path, plan, plans, routes);
+            let is_named = |named: &String| {
+                named == path
+                    || directory
+                        .is_some_and(|directory| publishes_directory(named, directory, plan))
+            };
             let publishes = |&peer: &usize| {
-                plans.get(peer).is_some_and(|open| serves_hosts_of(open, plan))
+                // The default backends have no plan, and serve every host.
+                plans.get(peer).is_none_or(|open| serves_hosts_of(open, plan))
                     && !routes[peer].protections.has_barrier()
-                    && routes[peer].aliases.named_targets.contains(path)
+                    && routes[peer].aliases.named_targets.iter().any(is_named)
             };
             path != "/" && !peers.iter().any(publishes)
         });
@@ -195,11 +205,12 @@ fn link_rewrite_targets(
                 singles_out_paths && !has_same_rewrite
             };
             conflicts
-                && (protected.protections.missing_from(&route.protections).is_some()
+                && (!samples.is_empty()
+                    || protected.protections.missing_from(&route.protections).is_some()
                     || protected.adds_limits_to(route))
         });
         if !peers.is_empty() && !paths.is_empty() {
-            let targets = Arc::new(RewriteTargets::new(index, plan, paths)?);
+            let targets = Arc::new(RewriteTargets::new(index, plan, paths, samples)?);
             for peer in peers {
                 routes[peer].aliases.rewrite_targets.push(Arc::clone(&targets));
             }

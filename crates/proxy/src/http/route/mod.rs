@@ -1,9 +1,11 @@
 //! A route at run time.
 
 mod aliases;
+mod blocked_paths;
 mod cache;
 mod edits;
 mod groups;
+mod index_pages;
 mod inherited;
 mod parts;
 mod protection;
@@ -22,6 +24,7 @@ pub(super) use groups::Groups;
 pub(super) use inherited::InheritedLimits;
 pub use parts::{RouteMirror, RouteParts};
 pub use protection::Protections;
+pub(super) use rewrite_targets::RewriteTargets;
 use tidegate_http::message::field_name::is_alias;
 use tidegate_http::rewriting::edits::Edits;
 use tidegate_http::rewriting::rewrite::Rewrite;

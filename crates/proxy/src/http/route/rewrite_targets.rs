@@ -3,9 +3,12 @@
 //! A template cannot be inverted like a prefix replacement. The route's conditions are therefore
 //! compiled a second time, with these backend paths in place of its public paths.
 
+use std::net::IpAddr;
+
 use regex::escape;
+use tidegate_http::message::RequestHead;
 use tidegate_http::rewriting::rewrite::{CAPTURE_MARK, Rewrite};
-use tidegate_http::route::{Alternatives, Router};
+use tidegate_http::route::{Alternative, Alternatives, Reading, RoutedRequest, Router};
 use tidegate_http::uri::path::PathMatching;
 
 use crate::http::rule::matches::{match_plans, path_pattern};
@@ -19,8 +22,10 @@ const ANY_TEXT: &str = "(?s:.*)";
 pub(in crate::http) struct RewriteTargets {
     /// The index of the route.
     pub(in crate::http) index: usize,
-    pub(in crate::http) router: Router,
-    pub(in crate::http) alternatives: Alternatives,
+    /// Samples of the route's public paths, if a `block` entry may reject them.
+    pub(in crate::http) blocked_samples: Vec<String>,
+    router: Router,
+    alternatives: Alternatives,
 }
 
 impl RewriteTargets {
@@ -30,12 +35,47 @@ impl RewriteTargets {
         index: usize,
         plan: &RoutePlan,
         paths: Vec<PathMatch>,
+        blocked_samples: Vec<String>,
     ) -> Result<Self, HttpPlanError> {
         let matches = RouteMatch { paths, ..plan.matches.clone() };
         let plans = match_plans(&matches, plan.options.path_matching)?;
         let plans = Vec::from_iter(plans.into_iter().map(|plan| (index, plan)));
         let router = Router::from_indexed(plans.iter().cloned())?;
-        Ok(RewriteTargets { index, router, alternatives: Alternatives::new(&plans, true) })
+        Ok(RewriteTargets {
+            index,
+            blocked_samples,
+            router,
+            alternatives: Alternatives::new(&plans, true),
+        })
+    }
+
+    /// Whether the route can produce this request, which has the backend's `path`.
+    pub(in crate::http) fn contains(
+        &self,
+        head: &RequestHead<'_>,
+        path: &str,
+        client: &IpAddr,
+    ) -> bool {
+        self.router.find_from(head, path, client).is_some()
+    }
+
+    /// Calls `visit` for each reading of the backend's `request` that the route can produce. Returns
+    /// `None` if the readings cannot be listed.
+    pub(in crate::http) fn visit(
+        &self,
+        request: &RoutedRequest<'_>,
+        mut visit: impl FnMut(&Reading<'_>),
+    ) -> Option<()> {
+        let (head, path) = (request.head, request.normalized_path);
+        let alternative = Alternative::Route(self.index);
+        if self.contains(head, path, &request.origin.client) {
+            visit(&Reading { head, path, alternative });
+        }
+        self.alternatives.visit(&self.router, request, &mut |reading| {
+            if reading.alternative == alternative {
+                visit(reading);
+            }
+        })
     }
 }
 

@@ -3,17 +3,14 @@
 
 use std::collections::BTreeSet;
 
-use tidegate_http::route::{Alternative, Alternatives, MatchPlan, RoutedRequest, Router};
+use tidegate_http::route::{MatchPlan, RequestSet, RoutedRequest};
 use tidegate_http::uri::path::interpretations;
 
 use super::plan_error::HttpPlanError;
 use crate::http::filter::HeadersContext;
 
 /// Matches the requests of the protected routes, whichever route serves them.
-pub(in crate::http) struct ClosedOverlap {
-    router: Router,
-    alternatives: Alternatives,
-}
+pub(in crate::http) struct ClosedOverlap(RequestSet);
 
 impl ClosedOverlap {
     /// `matches` has the conditions of all routes of the rule, each with the index of its route.
@@ -22,16 +19,13 @@ impl ClosedOverlap {
         protected: &BTreeSet<usize>,
     ) -> Result<Self, HttpPlanError> {
         let matches = matches.iter().filter(|(route, _)| protected.contains(route));
-        let matches = Vec::from_iter(matches.cloned());
-        let alternatives = Alternatives::new(&matches, true);
-        Ok(ClosedOverlap { router: Router::from_indexed(matches)?, alternatives })
+        let plans = matches.map(|(_, plan)| plan.clone()).collect();
+        Ok(ClosedOverlap(RequestSet::new(plans, Vec::new())?))
     }
 
     /// Whether a protected route matches the request, or any reading that a backend may give it.
     #[cold]
     pub(in crate::http) fn contains(&self, cx: &HeadersContext<'_>) -> bool {
-        let mut is_protected =
-            self.router.find_from(cx.routed_head, cx.normal_path, &cx.origin.client).is_some();
         let Some(paths) = interpretations(cx.head.path, None) else { return true };
         let request = RoutedRequest {
             head: cx.routed_head,
@@ -41,9 +35,6 @@ impl ClosedOverlap {
             edits: &cx.route.request_edits.edits,
             forwarded_headers: Some(&cx.route.options.disclosure),
         };
-        let visited = self.alternatives.visit(&self.router, &request, &mut |reading| {
-            is_protected |= matches!(reading.alternative, Alternative::Route(_));
-        });
-        is_protected || visited.is_none()
+        self.0.contains_reading(&request, &mut |_| true) != Some(false)
     }
 }

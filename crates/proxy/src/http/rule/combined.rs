@@ -1,4 +1,5 @@
-//! Copies of a route that also enforce the limits of other routes, for ambiguous requests.
+//! Copies of a route that also enforce the limits of other routes, for requests that are ambiguous
+//! or that it takes from a limited path.
 //!
 //! A copy shares all state with the routes that it combines. Its filters are ordinary ones, so all
 //! limits are charged atomically, and plans, metering and `RateLimit` headers need no special case.
@@ -17,8 +18,17 @@ use crate::plan::http_plan::{HttpPlan, RoutePlan};
 /// Maximum number of copies that a rule keeps. Clients choose the combinations.
 const MAX_COPIES: usize = 256;
 
-/// The index of the matched route, and the sorted indexes of the other routes.
-type Combination = (Option<usize>, Vec<Option<usize>>);
+/// The index of the matched route, and the other routes in sorted order.
+type Combination = (Option<usize>, Vec<LimitedRoute>);
+
+/// A route whose limits apply to a request that another route serves.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(in crate::http) enum LimitedRoute {
+    /// The route with this index loses the request to a route with a higher priority.
+    Outranked(usize),
+    /// Another reading of the request selects this route. `None` stands for the default backends.
+    OtherReading(Option<usize>),
+}
 
 /// The copies that recent requests have needed.
 #[derive(Default)]
@@ -26,7 +36,7 @@ pub(super) struct CombinedRoutes(Mutex<HashMap<Combination, Arc<Route>>>);
 
 impl HttpRule {
     /// The route at index `matched`, with the limits of the `others` added. `plan` must be the plan of
-    /// this rule. Returns `None` if the routes enforce more limits than one request can have.
+    /// this rule. Returns `None` if an ambiguous request would have more limits than a request can have.
     ///
     /// The result has no access list and no capture patterns, because they can be expensive to build.
     /// The caller applies them from the original route.
@@ -35,9 +45,10 @@ impl HttpRule {
         &self,
         plan: &HttpPlan,
         matched: Option<usize>,
-        mut others: Vec<Option<usize>>,
+        mut others: Vec<LimitedRoute>,
     ) -> Option<Arc<Route>> {
         others.sort_unstable();
+        others.dedup();
         let key = (matched, others);
         if let Some(route) = self.combined.0.lock().get(&key) {
             return Some(Arc::clone(route));
@@ -67,11 +78,19 @@ impl HttpRule {
     ) -> Option<Route> {
         let mut parts = self.route_at(*matched)?.parts.clone();
         let options = Arc::make_mut(&mut plan.options);
-        for index in [matched].into_iter().chain(others) {
-            let route = self.route_at(*index)?;
-            add_missing(&mut parts.limits, &route.parts.limits);
+        for other in [&LimitedRoute::OtherReading(*matched)].into_iter().chain(others) {
+            let (route, is_outranked) = match *other {
+                LimitedRoute::Outranked(index) => (self.routes.get(index)?, true),
+                LimitedRoute::OtherReading(index) => (self.route_at(index)?, false),
+            };
+            let mut limits = route.parts.limits.clone();
+            if is_outranked {
+                // These requests do belong to the matched route, so its `skip_user_limits` applies.
+                limits.retain(|limit| plan.quotas.inherits(limit.plan()));
+            }
+            add_missing(&mut parts.limits, &limits);
             add_missing(&mut options.auto_bans, &route.options.auto_bans);
-            for limit in &route.parts.limits {
+            for limit in &limits {
                 let cost = plan.quotas.limit_costs.entry(limit.plan().limit.id).or_default();
                 *cost = route.cost.max(*cost);
             }
@@ -79,7 +98,10 @@ impl HttpRule {
         // A dry-run limit must not cause a rejection, so those limits are dropped first.
         parts.limits.sort_by_key(|limit| limit.plan().limit.shadow);
         let first_dropped = parts.limits.get(MAX_REQUEST_LIMITS);
-        if options.rejects_ambiguous
+        let is_ambiguous =
+            others.iter().any(|other| matches!(other, LimitedRoute::OtherReading(_)));
+        if is_ambiguous
+            && options.rejects_ambiguous
             && first_dropped.is_some_and(|limit| !limit.plan().limit.shadow)
         {
             return None;

@@ -10,7 +10,7 @@ use tidegate_http::template::captures::CapturePatterns;
 use tidegate_http::uri::path::PathMatching;
 
 use super::plan_error::HttpPlanError;
-use crate::plan::http_plan::{PathMatch, RouteMatch};
+use crate::plan::http_plan::{HttpPlan, PathMatch, RouteMatch};
 
 /// A route, or part of a route, that another route shadows.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,6 +51,16 @@ pub fn match_plans(
         }
     }
     Ok(plans)
+}
+
+/// The plans of all routes of a rule, each with the index of its route. An invalid `match` has none.
+pub fn all_match_plans(plan: &HttpPlan) -> Vec<(usize, MatchPlan)> {
+    let mut all = Vec::with_capacity(plan.routes.len());
+    for (index, route) in plan.routes.iter().enumerate() {
+        let plans = match_plans(&route.matches, plan.options.path_matching).unwrap_or_default();
+        all.extend(plans.into_iter().map(|plan| (index, plan)));
+    }
+    all
 }
 
 /// The expressions from which a route takes its captures, or `None` if its templates use none.

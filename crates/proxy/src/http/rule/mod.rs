@@ -1,10 +1,12 @@
 //! An HTTP rule at run time: its routes and its router.
 
+pub(super) mod blocks;
 mod closed_overlap;
-mod combined;
+pub(super) mod combined;
 pub(super) mod identity_headers;
 pub(super) mod matches;
 mod oidc_routes;
+pub(super) mod outranked;
 pub(super) mod plan_error;
 
 use std::collections::{BTreeMap, HashSet};
@@ -12,9 +14,11 @@ use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use blocks::Blocks;
 use closed_overlap::ClosedOverlap;
 use combined::CombinedRoutes;
 use oidc_routes::OidcRoutes;
+use outranked::OutrankedRoutes;
 use tidegate_base::common::redact::SecretNames;
 use tidegate_http::cache::Store;
 use tidegate_http::message::RequestHead;
@@ -48,6 +52,10 @@ pub struct HttpRule {
     combined: CombinedRoutes,
     /// By the index of the route that rejects the requests.
     closed_overlaps: BTreeMap<usize, ClosedOverlap>,
+    /// Set if the rule or a route has `block`.
+    pub(super) blocks: Option<Box<Blocks>>,
+    /// Set if a route takes requests from a limited path.
+    pub(super) outranked: Option<Box<OutrankedRoutes>>,
     /// The host and target of each auth service, joined.
     pub(super) auth_urls: HashSet<String>,
     /// Set if a route has `auth.oidc`.
@@ -114,7 +122,7 @@ impl HttpRule {
         let mut routes = routes.collect::<Result<Vec<_>, _>>()?;
         let mut fallback =
             default_parts.map(|parts| build(&plan.default_route(), parts)).transpose()?;
-        link_aliases(&plan.routes, &mut Vec::from_iter(routes.iter_mut().chain(&mut fallback)))?;
+        link_aliases(plan, &mut Vec::from_iter(routes.iter_mut().chain(&mut fallback)))?;
         let response_edits = RouteEdits::for_responses(&plan.response_headers, &plan.options)?;
         // This only validates: requests without a route have no captures for these edits to use.
         capture_patterns(&RouteMatch::default(), response_edits.max_group(), matching)?;
@@ -129,6 +137,8 @@ impl HttpRule {
             alternatives: Alternatives::new(&matches, is_protected),
             combined: CombinedRoutes::default(),
             closed_overlaps,
+            blocks: Blocks::new(plan)?,
+            outranked: OutrankedRoutes::new(&matches, &plan.outranked_limits)?,
             auth_urls: plan.all_options().filter_map(auth_url).collect(),
             oidc: OidcRoutes::new(plan, fallback.is_some())?,
             identity_headers,

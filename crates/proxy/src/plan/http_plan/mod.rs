@@ -12,6 +12,7 @@
 //! them, and the plan contains the resolved values. The rule's limits, access control and
 //! authorization apply to all its routes, in addition to each route's own.
 
+mod block;
 mod cache;
 mod mirror;
 mod nesting;
@@ -24,6 +25,7 @@ use std::iter;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use block::BlockPlan;
 pub use cache::CacheSettings;
 pub use mirror::MirrorPlan;
 pub use nesting::{ParentLink, top_level_name};
@@ -88,7 +90,15 @@ pub struct HttpPlan {
     pub mirrors: BTreeMap<String, MirrorPlan>,
     /// The requests that get 403. Only a stored configuration has any.
     pub closed_overlaps: ClosedOverlaps,
+    /// The limited paths whose requests other routes take. Those routes enforce the limits too.
+    pub outranked_limits: OutrankedLimits,
+    /// The `block` entries of the rule, followed by the entries of its routes.
+    pub blocks: Vec<BlockPlan>,
 }
+
+/// Each limited match that loses requests, with the matches inside it, which are exempt from its
+/// limits. The values are indexes into the result of `all_match_plans`.
+pub type OutrankedLimits = BTreeMap<usize, Vec<usize>>;
 
 /// The index of each route that drops the protection of other routes, with the indexes of those
 /// routes. It rejects the requests that they also match.
@@ -172,11 +182,14 @@ impl HttpPlan {
         }
     }
 
-    /// The names of the headers that the routes match on.
+    /// The names of the headers that the routes and the `block` entries match on.
     pub(crate) fn matched_headers(&self) -> impl Iterator<Item = &str> {
-        let exact = self.routes.iter().flat_map(|route| &route.matches.headers);
-        let conditions = self.routes.iter().flat_map(|route| &route.matches.conditions);
-        exact.map(|(name, _)| name.as_str()).chain(conditions.filter_map(Condition::header_name))
+        let of_blocks =
+            self.blocks.iter().flat_map(|block| block.matches.iter().chain(&block.unless));
+        self.routes.iter().map(|route| &route.matches).chain(of_blocks).flat_map(|matches| {
+            let exact = matches.headers.iter().map(|(name, _)| name.as_str());
+            exact.chain(matches.conditions.iter().filter_map(Condition::header_name))
+        })
     }
 }
 
@@ -415,6 +428,16 @@ pub struct RouteMatch {
     pub conditions: Vec<Condition>,
 }
 
+impl RouteMatch {
+    /// Whether one request may have a host of both matches. Ports and wildcards are assumed to overlap.
+    pub fn may_share_host(&self, other: &RouteMatch) -> bool {
+        self.hosts.is_empty()
+            || other.hosts.is_empty()
+            || self.hosts.iter().chain(&other.hosts).any(|host| host.contains(['*', ':']))
+            || self.hosts.iter().any(|host| other.hosts.contains(host))
+    }
+}
+
 /// A condition on the request path.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum PathMatch {
@@ -424,6 +447,16 @@ pub enum PathMatch {
     Prefix(String),
     /// Any path in which this regular expression finds a match.
     Regex(String),
+}
+
+impl PathMatch {
+    /// The text to compare with a path prefix. For an expression, it is the text after the anchor.
+    pub fn start(&self) -> &str {
+        match self {
+            PathMatch::Exact(path) | PathMatch::Prefix(path) => path,
+            PathMatch::Regex(text) => text.trim_start_matches("(?i)").trim_start_matches('^'),
+        }
+    }
 }
 
 /// How a route handles its requests.

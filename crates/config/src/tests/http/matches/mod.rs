@@ -1,5 +1,7 @@
 //! Matches with several alternative values.
 
+mod exceptions;
+mod large_rules;
 mod shadowing;
 
 use super::errors::errors;

@@ -123,17 +123,19 @@ fn regex_is_reported_only_if_it_lacks_the_protection() {
     let (narrow, wide) = ("access: { allow: [10.0.0.0/16] }", "access: { allow: [10.0.0.0/8] }");
     let limit = "rate_limit: { limit: 5, window: 1m }";
     let repair = "{ match: { path_regex: '^/admin/.*\\.php$' }, respond: 403 },";
-    for (protected, winner, earlier, count) in [
-        (narrow, "", "", 1),
-        (narrow, "", repair, 0),
-        (narrow, wide, "", 0),
-        (wide, narrow, "", 0),
-        (limit, wide, "", 1),
-        (limit, limit, "", 0),
+    for (protected, winner, backend, earlier, count) in [
+        (narrow, "", "b:1", "", 1),
+        (narrow, "", "b:1", repair, 0),
+        (narrow, wide, "b:1", "", 0),
+        (wide, narrow, "b:1", "", 0),
+        (limit, wide, "other:1", "", 1),
+        // A route with the same backend enforces the limit too.
+        (limit, wide, "b:1", "", 0),
+        (limit, limit, "other:1", "", 0),
     ] {
         let routes = format!(
             "routes: [{earlier} {{ match: {{ path_prefix: /admin }}, backends: [b:1], {protected} }}, \
-             {{ match: {{ path_regex: '\\.php$' }}, backends: [b:1], {winner} }}]"
+             {{ match: {{ path_regex: '\\.php$' }}, backends: [{backend}], {winner} }}]"
         );
         let loaded = stored(&http_rule(&routes));
         let (errors, warnings) =

@@ -1,15 +1,18 @@
 //! Decides what happens to a request that a lenient backend may read as one for another route.
 //!
 //! Limits can be enforced for several routes together, so the request is forwarded and counts toward
-//! all of them. Any other protection needs its own route, so the request is rejected.
+//! all of them. Any other protection needs its own route, so the request is rejected. A request also
+//! counts toward the limits of a more specific path that its route outranks.
 
 mod other_hosts;
+mod request_sets;
 mod rewritten;
 mod url_hosts;
 
 use std::sync::Arc;
 
 use other_hosts::OtherHosts;
+pub(in crate::http) use request_sets::find_sets;
 use tidegate_http::route::{Alternative, Reading, RoutedRequest};
 use tidegate_http::uri::path::{Interpretation, has_hidden_dot, interpretations, normalize};
 
@@ -17,11 +20,14 @@ use super::context::HeadersContext;
 use crate::http::auth::method_override::{Override, overriding_method};
 use crate::http::error::{ProxyError, RequestReason};
 use crate::http::route::Route;
+use crate::http::rule::combined::LimitedRoute;
 
 /// Something that a request could evade.
 pub(in crate::http) enum Finding<'a> {
     /// The limits of the route with this index. `None` stands for the default backends.
     Limits { index: Option<usize>, route: &'a Route, reading: &'a Reading<'a> },
+    /// The limits of the route with this index, from which the request's route takes the request.
+    Outranked { index: usize, route: &'a Route },
     /// The protection that `route` configures with the quoted `key`.
     Protection { key: &'static str, route: &'a Route, reading: &'a Reading<'a> },
     /// The 404 of a rule without default backends.
@@ -50,7 +56,8 @@ pub(in crate::http) fn resolve(
 ) -> Result<Option<Arc<Route>>, ProxyError> {
     let (mut limited, mut has_conflict) = (Vec::new(), false);
     examine(cx, &mut |finding| match finding {
-        Finding::Limits { index, .. } => limited.push(index),
+        Finding::Limits { index, .. } => limited.push(LimitedRoute::OtherReading(index)),
+        Finding::Outranked { index, .. } => limited.push(LimitedRoute::Outranked(index)),
         _ => has_conflict = true,
     });
     let rejection = || ProxyError::client(400, RequestReason::AmbiguousPath);
@@ -74,13 +81,13 @@ pub(in crate::http) fn examine(cx: &HeadersContext<'_>, report: &mut dyn FnMut(F
     if !is_relevant || !route.is_forwarding() {
         return;
     }
-    let prefix = route.prefix.as_ref().map(|prefix| (&*prefix.strip, &*prefix.replacement));
-    // The backend does not see how a stripped prefix was spelled.
-    let respelled = route.prefix.as_ref().map(|prefix| prefix.respell(cx.forwarded_path));
-    let Some(paths) = interpretations(respelled.as_deref().unwrap_or(cx.forwarded_path), prefix)
-    else {
+    if let Some(outranked) = &cx.http.outranked {
+        request_sets::examine_outranked(cx, outranked, report);
+    }
+    let Some(paths) = path_interpretations(cx) else {
         // The possible interpretations cannot be listed, so the worst case is assumed.
-        let is_confined = prefix.is_some_and(|(_, new)| !new.trim_end_matches('/').is_empty());
+        let replacement = route.prefix.as_ref().map(|prefix| &prefix.replacement);
+        let is_confined = replacement.is_some_and(|new| !new.trim_end_matches('/').is_empty());
         if is_confined {
             report(Finding::Confinement);
         } else if route.has_forward_auth() || has_anything_to_evade(cx) {
@@ -106,6 +113,14 @@ pub(in crate::http) fn examine(cx: &HeadersContext<'_>, report: &mut dyn FnMut(F
     }
 }
 
+/// The other paths that a backend may read the forwarded path as, or `None` if they cannot be listed.
+#[inline(always)]
+fn path_interpretations(cx: &HeadersContext<'_>) -> Option<Vec<Interpretation>> {
+    let Some(prefix) = &cx.route.prefix else { return interpretations(cx.forwarded_path, None) };
+    // The backend does not see how a stripped prefix was spelled.
+    interpretations(&prefix.respell(cx.forwarded_path), Some((&prefix.strip, &prefix.replacement)))
+}
+
 /// Whether an auth service that does not decode its path would evaluate another route's path, or
 /// other segments than those in the route's captures.
 #[cold]
@@ -126,8 +141,11 @@ fn misleads_auth_service(cx: &HeadersContext<'_>) -> bool {
 pub(super) fn is_unsafe_as_url(cx: &HeadersContext<'_>) -> bool {
     let url = cx.forwarded_path.trim_start_matches('/');
     let (name, rest) = url.find('/').map_or((url, "/"), |index| url.split_at(index));
-    // The auth service evaluates only `/name/rest`.
-    if cx.route.has_forward_auth() || url_hosts::reaches_stricter_route(cx, name) {
+    // The auth service and `block` evaluate only `/name/rest`.
+    if cx.route.has_forward_auth()
+        || cx.http.blocks.is_some()
+        || url_hosts::reaches_stricter_route(cx, name)
+    {
         return true;
     }
     // Without default backends, `/rest` must also match a route.

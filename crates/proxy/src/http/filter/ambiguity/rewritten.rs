@@ -14,7 +14,7 @@ use tidegate_http::uri::path::{Interpretation, interpretations, normalize, repla
 use super::other_hosts::{forwarding_index, shares_backend};
 use super::{Finding, compare, has_stricter_route, routed_request};
 use crate::http::filter::context::HeadersContext;
-use crate::http::route::PrefixRewrite;
+use crate::http::route::{PrefixRewrite, RewriteTargets};
 
 /// Reports the protections and limits that the request would bypass through its backend's path. It
 /// omits the routes in `reported`, and adds its own findings there.
@@ -24,47 +24,83 @@ pub(super) fn examine(
     reported: &mut Vec<Option<usize>>,
     report: &mut dyn FnMut(Finding<'_>),
 ) {
-    // The header filter rejects a request that cannot be rewritten.
+    with_backend_request(cx, |backend| {
+        for mapping in &cx.route.aliases.mappings {
+            with_public_request(backend, mapping.as_ref(), |request| {
+                examine_public_request(cx, mapping.as_ref(), request, reported, report);
+            });
+        }
+        examine_rewrite_targets(cx, backend, reported, report);
+    });
+}
+
+/// Calls `visit` with the request as its backend receives it, unless the header filter will reject it
+/// because it cannot be rewritten.
+pub(super) fn with_backend_request(
+    cx: &HeadersContext<'_>,
+    visit: impl FnOnce(&RoutedRequest<'_>),
+) {
     let Some(target) = Target::of(cx) else { return };
     let head = RequestHead { query: target.query.as_deref(), ..*cx.routed_head };
     // The caller has reported a path whose interpretations cannot be listed.
     let other_paths = interpretations(&target.path, None).unwrap_or_default();
-    let Ok(normal_path) = normalize(&target.path) else { return };
-    for mapping in &cx.route.aliases.mappings {
-        let mapping = mapping.as_ref();
-        let Some(path) = public_path(&normal_path, mapping) else { continue };
-        let paths = Vec::from_iter(other_paths.iter().filter_map(|other| {
-            let path = public_path(&other.path, mapping)?.into_owned();
-            Some(Interpretation { path, ..*other })
-        }));
-        let mut visit = |reading: &Reading<'_>| {
-            let index = reading.alternative.index();
-            if !reported.contains(&index)
-                && let Some(finding) = compare(cx, index, reading)
-                && is_unintended(cx, mapping, index, reading, &finding)
-                && serves_same_resource(cx, mapping, index, reading)
-            {
-                reported.push(index);
-                report(finding);
-            }
-        };
-        let index = cx.http.router.find_from(&head, &path, &cx.origin.client);
-        let alternative = index.map_or(Alternative::Unrouted, Alternative::Route);
-        visit(&Reading { head: &head, path: &path, alternative });
-        let request =
-            RoutedRequest { head: &head, normalized_path: &path, ..routed_request(cx, &paths) };
-        let visited = cx.http.alternatives.visit(&cx.http.router, &request, &mut visit);
-        if visited.is_none() && has_stricter_route(cx) {
-            report(Finding::Unknown);
-            return;
-        }
-    }
-    let request = RoutedRequest {
+    let Ok(path) = normalize(&target.path) else { return };
+    visit(&RoutedRequest {
         head: &head,
-        normalized_path: &normal_path,
+        normalized_path: &path,
         ..routed_request(cx, &other_paths)
+    });
+}
+
+/// Calls `visit` with the request that `mapping` turns into `backend`, if there is one.
+pub(super) fn with_public_request(
+    backend: &RoutedRequest<'_>,
+    mapping: Option<&PrefixRewrite>,
+    visit: impl FnOnce(&RoutedRequest<'_>),
+) {
+    let Some(path) = public_path(backend.normalized_path, mapping) else { return };
+    let paths = Vec::from_iter(backend.interpretations.iter().filter_map(|other| {
+        let path = public_path(&other.path, mapping)?.into_owned();
+        Some(Interpretation { path, ..*other })
+    }));
+    visit(&RoutedRequest { normalized_path: &path, interpretations: &paths, ..*backend });
+}
+
+/// The paths that `mapping` turns into the backend paths which the request's route names.
+pub(super) fn named_paths<'a>(
+    cx: &HeadersContext<'a>,
+    mapping: Option<&PrefixRewrite>,
+) -> impl Iterator<Item = Cow<'a, str>> {
+    cx.route.aliases.named_targets.iter().filter_map(move |path| public_path(path, mapping))
+}
+
+/// Reports the routes that `request` selects, which `mapping` turns into the backend's request.
+fn examine_public_request(
+    cx: &HeadersContext<'_>,
+    mapping: Option<&PrefixRewrite>,
+    request: &RoutedRequest<'_>,
+    reported: &mut Vec<Option<usize>>,
+    report: &mut dyn FnMut(Finding<'_>),
+) {
+    let mut visit = |reading: &Reading<'_>| {
+        let index = reading.alternative.index();
+        if !reported.contains(&index)
+            && let Some(finding) = compare(cx, index, reading)
+            && is_unintended(cx, mapping, index, reading, &finding)
+            && serves_same_resource(cx, mapping, index, reading)
+        {
+            reported.push(index);
+            report(finding);
+        }
     };
-    examine_rewrite_targets(cx, &request, reported, report);
+    let (head, path) = (request.head, request.normalized_path);
+    let index = cx.http.router.find_from(head, path, &cx.origin.client);
+    let alternative = index.map_or(Alternative::Unrouted, Alternative::Route);
+    visit(&Reading { head, path, alternative });
+    let visited = cx.http.alternatives.visit(&cx.http.router, request, &mut visit);
+    if visited.is_none() && has_stricter_route(cx) {
+        report(Finding::Unknown);
+    }
 }
 
 /// Reports the routes whose `rewrite` can produce `request`, which has the backend's path.
@@ -74,35 +110,33 @@ fn examine_rewrite_targets(
     reported: &mut Vec<Option<usize>>,
     report: &mut dyn FnMut(Finding<'_>),
 ) {
-    let aliases = &cx.route.aliases;
-    for targets in &aliases.rewrite_targets {
+    for targets in &cx.route.aliases.rewrite_targets {
         let index = Some(targets.index);
-        let other = &cx.http.routes[targets.index];
-        let is_target = |head: &RequestHead<'_>, path: &str| {
-            targets.router.find_from(head, path, &cx.origin.client).is_some()
-        };
-        let mut visit = |reading: &Reading<'_>| {
-            if reading.alternative.index() == index
-                && !reported.contains(&index)
+        let visited = targets.visit(request, |reading| {
+            if !reported.contains(&index)
                 && let Some(finding) = compare(cx, index, reading)
-                && (defeats_protection(cx, &finding)
-                    || !aliases.named_targets.iter().any(|path| is_target(reading.head, path)))
-                && shares_backend(cx.route, other)
+                && (defeats_protection(cx, &finding) || !names_target(cx, targets, reading))
+                && shares_backend(cx.route, &cx.http.routes[targets.index])
             {
                 reported.push(index);
                 report(finding);
             }
-        };
-        let (head, path) = (request.head, request.normalized_path);
-        if is_target(head, path) {
-            visit(&Reading { head, path, alternative: Alternative::Route(targets.index) });
-        }
-        let visited = targets.alternatives.visit(&targets.router, request, &mut visit);
+        });
         if visited.is_none() && has_stricter_route(cx) {
             report(Finding::Unknown);
             return;
         }
     }
+}
+
+/// Whether the request's route names one of the `targets`, and so publishes it on purpose.
+pub(super) fn names_target(
+    cx: &HeadersContext<'_>,
+    targets: &RewriteTargets,
+    reading: &Reading<'_>,
+) -> bool {
+    let mut named = cx.route.aliases.named_targets.iter();
+    named.any(|path| targets.contains(reading.head, path, &cx.origin.client))
 }
 
 /// The path and the query that the backend receives.
@@ -147,15 +181,14 @@ fn is_unintended(
     finding: &Finding<'_>,
 ) -> bool {
     let Some(other) = cx.http.route_at(index) else { return false };
-    let aliases = &cx.route.aliases;
     if defeats_protection(cx, finding)
         && (mapping.is_none() || other.aliases.is_whole_backend)
         && other.is_forwarding()
     {
         return true;
     }
-    let mut named = aliases.named_targets.iter().filter_map(|path| public_path(path, mapping));
-    !named.any(|path| cx.http.router.find_from(reading.head, &path, &cx.origin.client) == index)
+    !named_paths(cx, mapping)
+        .any(|path| cx.http.router.find_from(reading.head, &path, &cx.origin.client) == index)
 }
 
 /// Whether `finding` is a protection, and the request's route is open to all paths of its backend.
@@ -165,7 +198,7 @@ fn defeats_protection(cx: &HeadersContext<'_>, finding: &Finding<'_>) -> bool {
 }
 
 /// Whether the route at `index` sends `reading` through `mapping` to a backend of the request's route.
-fn serves_same_resource(
+pub(super) fn serves_same_resource(
     cx: &HeadersContext<'_>,
     mapping: Option<&PrefixRewrite>,
     index: Option<usize>,
