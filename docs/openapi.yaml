@@ -1374,8 +1374,8 @@ paths:
     post:
       operationId: deleteCertificate
       tags: [Lifecycle]
-      summary: Delete an on-demand certificate on all nodes
-      description: Does not revoke the certificate. Returns 404 unless the name is an on-demand name.
+      summary: Delete an on-demand certificate on all nodes, or a fallback on this node
+      description: Does not revoke the certificate. Returns 404 unless the name is an on-demand name or has a fallback.
       requestBody:
         required: true
         content:
@@ -2749,6 +2749,7 @@ components:
         error: {anyOf: [{$ref: "#/components/schemas/OrderError"}, {type: "null"}], description: "The latest failure, until an order succeeds."}
         expires: {type: ["string", "null"], format: "date-time", description: "The end of the validity period."}
         expires_s: {type: ["number", "null"], description: "The end of the validity period."}
+        fallback: {type: "boolean", description: "True for an earlier certificate that is served until its replacement is valid, and for an ACME name that is served with such a certificate instead of a placeholder."}
         location: {type: "string", description: "The file, or the directory URL of the ACME CA."}
         name: {type: "string", description: "The ACME name, or the first name in the file."}
         next_renewal: {type: ["string", "null"], format: "date-time", description: "When the next order starts. `null` for a file, and before the first order has finished."}
