@@ -237,6 +237,11 @@ pub trait LevelSink: Send + Sync {
         None
     }
 
+    /// Takes the sets of open transfers that were set since the last call, oldest first.
+    fn take_open_transfers(&self) -> Vec<OpenTransfers> {
+        Vec::new()
+    }
+
     /// Takes the usage of the limits that have changed from node scope to cluster scope.
     fn take_node_usage(&self) -> Vec<NodeUsage> {
         Vec::new()
@@ -246,6 +251,10 @@ pub trait LevelSink: Send + Sync {
 /// The keys whose override one reload has changed, each with the limit that counts it now. Keys
 /// that make the same move share one path.
 pub type MovedKeys = BTreeMap<(KeyHash, LimitId), Arc<MovePath>>;
+
+/// The source and the target of each [transfer](crate::usage_layout::UsageTransfer) whose edit some
+/// node has yet to make.
+pub type OpenTransfers = BTreeSet<(LimitId, LimitId)>;
 
 /// The limits between which a key moves.
 #[derive(Clone, Debug, PartialEq, Eq)]

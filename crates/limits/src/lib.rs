@@ -28,6 +28,7 @@ mod retry_budget;
 mod test_support;
 mod turnover;
 pub mod usage_ids;
+pub mod usage_layout;
 mod wakeup;
 
 pub use access::Access;

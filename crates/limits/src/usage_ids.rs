@@ -10,6 +10,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use tidegate_base::common::LimitId;
 
+use crate::usage_layout::{UsageLayout, UsageTransfer};
+
 /// The weight of an admission in a cluster. A host that joins must not reset the cluster's quotas
 /// merely because it has served more requests on its own.
 const CLUSTER_WEIGHT: u64 = 100;
@@ -27,12 +29,15 @@ pub struct LimitIdentity {
     pub(super) counter: u64,
     /// A hash of the algorithm and its parameters.
     pub(super) algorithm: u64,
+    /// The window or the refill time. Version 0.8.0 did not save it.
+    #[serde(default)]
+    pub(super) period_secs: Option<u64>,
 }
 
 impl LimitIdentity {
-    /// The ID of the limit's list.
-    pub fn list(&self) -> LimitId {
-        self.list
+    /// The ID under which the limit counts.
+    pub fn id(&self) -> LimitId {
+        self.id
     }
 }
 
@@ -43,9 +48,12 @@ pub struct UsageIds {
     pub salt: Salt,
     /// One entry for each rule, route and shared limit that has rate limits.
     pub lists: Arc<[ListId]>,
-    /// The limits of a previous process that saved no `lists`, until the rules are first loaded.
+    /// The requests that the limits count.
+    #[serde(default, skip_serializing_if = "UsageLayout::is_empty")]
+    pub layout: Arc<UsageLayout>,
+    /// The transfers of the edit that has produced these IDs.
     #[serde(skip)]
-    pub previous_limits: Arc<[LimitIdentity]>,
+    pub transfers: Arc<[UsageTransfer]>,
     /// Whether the running limiters still use other IDs.
     #[serde(skip)]
     pub needs_rebuild: bool,
@@ -93,7 +101,7 @@ pub struct ListTraits {
     pub port: u16,
     /// The name within the rule.
     pub name: u64,
-    /// The first host and the first path of the route.
+    /// The first host and the first path of the route. Only 0.8.0 compares it.
     pub path: u64,
     /// The addresses of the backends.
     pub backends: u64,

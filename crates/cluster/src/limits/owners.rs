@@ -21,6 +21,10 @@ pub struct Owners {
     members_hash: u64,
     /// The limit that each known override tier belongs to.
     parents: Arc<BTreeMap<LimitId, LimitId>>,
+    /// For each limit in an open transfer, the limit whose owners it shares.
+    groups: Arc<BTreeMap<LimitId, LimitId>>,
+    /// The sum of the hashes of `groups`.
+    groups_hash: u64,
     /// Set if the members' zones affect the backups.
     zones: Option<Arc<ZoneLayout>>,
 }
@@ -53,6 +57,13 @@ impl Owners {
         Owners { zones: ZoneLayout::new(&self.members, names).map(Arc::new), ..self }
     }
 
+    /// Gives the keys of each limit in `groups` the owners that they have in the limit it maps to.
+    pub(super) fn with_groups(self, groups: BTreeMap<LimitId, LimitId>) -> Self {
+        let hashes = groups.iter().map(|(limit, root)| mix(limit.0 ^ mix(root.0)));
+        let groups_hash = hashes.fold(0, u64::wrapping_add);
+        Owners { groups: Arc::new(groups), groups_hash, ..self }
+    }
+
     /// Whether zones affect the backups.
     pub fn has_zones(&self) -> bool {
         self.zones.is_some()
@@ -68,11 +79,11 @@ impl Owners {
     }
 
     /// Returns a hash that nodes compare to check that they select the same owners. It covers the
-    /// members and their zones.
+    /// members, their zones and the groups of limits.
     pub fn digest(&self) -> u32 {
         let zones = self.zones.as_ref().map_or(0, |layout| layout.digest());
         // Version 0.8.0 compares this digest with its own, which includes the 1.
-        (self.members_hash ^ zones).wrapping_add(1) as u32
+        (self.members_hash ^ zones ^ self.groups_hash).wrapping_add(1) as u32
     }
 
     /// Returns the first usable member for `key`: its owner, its backup, and then the others by score.
@@ -144,7 +155,8 @@ impl Owners {
     }
 
     fn placement_hash(&self, limit: LimitId, key: KeyHash) -> u64 {
-        stable_hash(self.family(limit).0, &key.0.to_le_bytes())
+        let family = self.family(limit);
+        stable_hash(self.groups.get(&family).unwrap_or(&family).0, &key.0.to_le_bytes())
     }
 
     /// The owners of `key`; `None` without members. Linear in the number of members.

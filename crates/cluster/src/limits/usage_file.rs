@@ -7,6 +7,7 @@
 //!
 //! Numbers are big-endian. A reader skips blocks of an unknown table.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
@@ -35,6 +36,10 @@ const COMPLETE_PLAN: u8 = 7;
 const SALT: u8 = 16;
 /// The table number of a block with the ID of one list of limits.
 const LIST: u8 = 17;
+/// The table number of a block with the next part of the layout, which is JSON.
+const LAYOUT: u8 = 18;
+/// Bytes in a block of the layout. This keeps a block below the decoder's memory limit.
+const LAYOUT_BYTES_PER_BLOCK: usize = 4096;
 /// Rows in a block of local buckets. This keeps a block below the decoder's memory limit.
 const LOCAL_ROWS_PER_BLOCK: usize = 128;
 
@@ -69,6 +74,7 @@ pub(super) struct Metadata {
     unreported: Vec<UsageRecords>,
     salt: Option<Salt>,
     lists: Vec<ListId>,
+    layout: Vec<u8>,
 }
 
 /// The part of a usage file that a node needs before it builds its limiters.
@@ -76,8 +82,6 @@ pub(super) struct Metadata {
 pub struct SavedIds {
     /// `None` in a file of 0.7.0 or earlier.
     pub ids: Option<UsageIds>,
-    /// The HTTP limits.
-    pub identities: Vec<LimitIdentity>,
     /// Whether the file has an owner table, which a standalone node never saves.
     pub has_owner_table: bool,
 }
@@ -125,6 +129,10 @@ impl UsageFile {
         if let Some(ids) = levels.weighed_usage_ids() {
             self.push_salt(unix_ms, ids.salt);
             ids.lists.iter().for_each(|list| self.push_block(LIST, unix_ms, list));
+            let layout = serde_json::to_vec(&*ids.layout).unwrap_or_default();
+            for part in layout.chunks(LAYOUT_BYTES_PER_BLOCK) {
+                self.push_block(LAYOUT, unix_ms, &part);
+            }
         }
         for identity in levels.identities() {
             self.push_block(IDENTITY, unix_ms, &identity);
@@ -221,10 +229,13 @@ pub fn read(
 /// The file is damaged or has another format.
 pub fn read_ids(bytes: &[u8]) -> Result<SavedIds, UsageFileError> {
     let mut has_owner_table = false;
-    let Metadata { salt, lists, identities, .. } =
+    let Metadata { salt, lists, layout, .. } =
         read_with_metadata(bytes, 0, |table, _| has_owner_table |= table == Table::Owned)?;
-    let ids = salt.map(|salt| UsageIds { salt, lists: lists.into(), ..UsageIds::default() });
-    Ok(SavedIds { ids, identities, has_owner_table })
+    // A file of 0.8.0 has no layout.
+    let layout = Arc::new(serde_json::from_slice(&layout).unwrap_or_default());
+    let ids =
+        salt.map(|salt| UsageIds { salt, lists: lists.into(), layout, ..UsageIds::default() });
+    Ok(SavedIds { ids, has_owner_table })
 }
 
 /// Merges all blocks into the local tables of `levels`.
@@ -238,7 +249,9 @@ pub fn restore_locally(
 ) -> Result<(), UsageFileError> {
     let mut buckets = Vec::new();
     let metadata = read_with_metadata(bytes, unix_ms, |_, records| {
-        buckets.extend(local_buckets(now, &records));
+        if let Some(saved) = local_buckets(now, &records) {
+            saved.append_to(&mut buckets);
+        }
     })?;
     buckets.extend(metadata.unreported(now));
     levels.restore_identities(metadata.identities);
@@ -278,6 +291,8 @@ pub(super) fn read_with_metadata(
             metadata.salt = Some(decode(body).map_err(|_| Corrupt)?);
         } else if *table == LIST {
             metadata.lists.push(decode(body).map_err(|_| Corrupt)?);
+        } else if *table == LAYOUT {
+            metadata.layout.extend(decode::<Vec<u8>>(body).map_err(|_| Corrupt)?);
         } else if *table == PLAN {
             metadata.plans.push(LimitId(decode(body).map_err(|_| Corrupt)?));
         } else if *table == COMPLETE_PLAN {

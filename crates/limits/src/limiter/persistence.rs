@@ -143,7 +143,13 @@ impl Limiter {
 /// Restores `saved` into the limiter with the same ID. A key whose override has changed is also
 /// restored into the limiter that counts it now. For example, a key that has used 80 of 100 per
 /// day, and gets an override of 500 while the node is down, has 420 left after the restart.
-pub(super) fn restore(limiters: &LimiterSet, saved: &SavedBuckets, saved_plans: SavedPlans<'_>) {
+///
+/// Returns `false` if no limit continues `saved`.
+pub(super) fn restore(
+    limiters: &LimiterSet,
+    saved: &SavedBuckets,
+    saved_plans: SavedPlans<'_>,
+) -> bool {
     let find = |id| limiters.find(id);
     let parent = if let Some(limiter) = find(saved.limit) {
         limiter.restore(saved, &saved.used);
@@ -152,10 +158,10 @@ pub(super) fn restore(limiters: &LimiterSet, saved: &SavedBuckets, saved_plans: 
         limiters.parent_of(saved.limit, saved.algorithm)
     };
     let Some(parent) = parent else {
-        if let Some(limit) = current_id(limiters, saved).filter(|limit| *limit != saved.limit) {
-            restore(limiters, &SavedBuckets { limit, ..saved.clone() }, saved_plans);
-        }
-        return;
+        let limit = current_id(limiters, saved).filter(|limit| *limit != saved.limit);
+        return limit.is_some_and(|limit| {
+            restore(limiters, &SavedBuckets { limit, ..saved.clone() }, saved_plans)
+        });
     };
     let index = parent.tier_index.lock().clone().unwrap_or_default();
     let mut moved: HashMap<LimitId, Vec<_>> = HashMap::new();
@@ -192,6 +198,7 @@ pub(super) fn restore(limiters: &LimiterSet, saved: &SavedBuckets, saved_plans: 
             target.restore(saved, &buckets);
         }
     }
+    true
 }
 
 /// Finds the limit or tier that continues `saved` after an edit has changed its ID. The quota must

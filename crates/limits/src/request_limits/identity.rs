@@ -114,19 +114,20 @@ fn identity_of(list: LimitId, plan: &RequestLimitPlan) -> LimitIdentity {
         key: list.part(&key_name(plan)).0,
         counter: list.part(&counter_name(plan)).0,
         algorithm: list.part(&tier_name(plan.limit.algorithm)).0,
+        period_secs: Some(period_secs(plan.limit.algorithm)),
     }
 }
 
 /// Returns an ID for `plans[index]` that does not depend on its position in the list. It is derived
 /// from the key, the period's order of magnitude and the shadow flag. The exact size and period are
 /// added only if limits would collide. This is part of the wire protocol and of the usage file.
-fn stable_id(list: LimitId, plans: &[RequestLimitPlan], index: usize) -> LimitId {
+pub fn stable_id(list: LimitId, plans: &[RequestLimitPlan], index: usize) -> LimitId {
     let plan = &plans[index];
     let name = coarse_name(plan);
     if plan.charge.is_some() {
         // Limits with this name count the same costs. Numbering them by size leaves the recorded
         // usage with the strictest limit, whichever limit is added or removed.
-        let order = |index: usize| (size_and_period(&plans[index]), index);
+        let order = |index: usize| (size_and_period(plans[index].limit.algorithm), index);
         let precedes =
             |other: &usize| coarse_name(&plans[*other]) == name && order(*other) < order(index);
         return list.part(&format!("{name} {}", (0..plans.len()).filter(precedes).count()));
@@ -134,9 +135,9 @@ fn stable_id(list: LimitId, plans: &[RequestLimitPlan], index: usize) -> LimitId
     if plans.iter().filter(|other| coarse_name(other) == name).count() == 1 {
         return list.part(&name);
     }
-    let (size, period) = size_and_period(plan);
+    let (size, period) = size_and_period(plan.limit.algorithm);
     let identical = |other: &&RequestLimitPlan| {
-        coarse_name(other) == name && size_and_period(other) == (size, period)
+        coarse_name(other) == name && size_and_period(other.limit.algorithm) == (size, period)
     };
     let ordinal = plans[..index].iter().filter(identical).count();
     list.part(&format!("{name} {size:.3} {period:.3} {ordinal}"))
@@ -145,7 +146,7 @@ fn stable_id(list: LimitId, plans: &[RequestLimitPlan], index: usize) -> LimitId
 /// The results of [`stable_id`] for `plan` with either shadow flag and either algorithm. For an
 /// unmetered limit, they include the IDs with and without a colliding limit.
 fn equivalent_ids(list: LimitId, plan: &RequestLimitPlan) -> [LimitId; 4] {
-    let (size, period) = size_and_period(plan);
+    let (size, period) = size_and_period(plan.limit.algorithm);
     [(false, false), (false, true), (true, false), (true, true)].map(|(shadow, is_exact)| {
         let name = coarse_name_with(plan, is_exact, shadow);
         match (plan.charge.is_some(), is_exact) {
@@ -165,7 +166,7 @@ fn coarse_name(plan: &RequestLimitPlan) -> String {
 /// Builds the text that a limit's ID is derived from: its key, its period class and `shadow`. The
 /// class is the period's order of magnitude, or the exact length for a metered fixed window.
 fn coarse_name_with(plan: &RequestLimitPlan, is_window: bool, shadow: bool) -> String {
-    let (_, period) = size_and_period(plan);
+    let (_, period) = size_and_period(plan.limit.algorithm);
     let class = if is_window && plan.charge.is_some() {
         format!("window {period:.3}")
     } else {
@@ -175,7 +176,7 @@ fn coarse_name_with(plan: &RequestLimitPlan, is_window: bool, shadow: bool) -> S
 }
 
 /// Names the key and, for a metered limit, the source of its costs.
-fn counter_name(plan: &RequestLimitPlan) -> String {
+pub fn counter_name(plan: &RequestLimitPlan) -> String {
     let key = key_name(plan);
     match plan.charge.as_ref().map(|charge| &charge.source) {
         None => key,
@@ -207,9 +208,14 @@ pub fn key_name(plan: &RequestLimitPlan) -> String {
     if plan.charge.is_some() { format!("metered {name}") } else { name }
 }
 
+/// The window, or the time in which an empty bucket refills, rounded to seconds.
+pub fn period_secs(algorithm: Algorithm) -> u64 {
+    size_and_period(algorithm).1.round() as u64
+}
+
 /// The tokens in a full bucket, and the seconds that an empty bucket takes to refill.
-fn size_and_period(plan: &RequestLimitPlan) -> (f64, f64) {
-    match plan.limit.algorithm {
+fn size_and_period(algorithm: Algorithm) -> (f64, f64) {
+    match algorithm {
         Algorithm::TokenBucket(Quota { rate, burst }) => (burst, burst / rate),
         Algorithm::FixedWindow { limit, window } => {
             (f64::from(limit.get()), max_length(window).as_secs_f64())
@@ -300,6 +306,19 @@ mod tests {
             }
         }
         assert_eq!(alternate_ids_of(&limits[0]).unwrap().previous, Some(ids(&[(1.0, DAY)])[0]));
+    }
+
+    #[test]
+    fn limit_continues_the_closest_period_in_any_position() {
+        let old = load(&[(100.0, DAY)], &[], time::now());
+        for edit in [
+            &[(9.0, 30.0 * DAY), (50.0, DAY), (70.0, DAY)][..],
+            &[(9.0, SECOND), (700.0, 7.0 * DAY)],
+        ] {
+            let new = load(edit, &old, time::now());
+            let heir = new.iter().position(|new| new.limiter().shares_state_with(old[0].limiter()));
+            assert_eq!(heir, Some(1), "{edit:?}");
+        }
     }
 
     #[test]

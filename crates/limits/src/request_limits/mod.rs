@@ -25,7 +25,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-pub use self::identity::{PreviousLimits, key_name, list_identities, load_limits};
+pub use self::identity::{
+    PreviousLimits, counter_name, key_name, list_identities, load_limits, period_secs, stable_id,
+};
 pub use self::key_parts::COMBINATION_SEPARATOR;
 pub use self::limit::overrides::{
     KeyOverride, KeySyntax, OverridePlan, OverrideQuota, OverrideSyntax,

@@ -147,6 +147,16 @@ impl QueryServer {
                 to_json(&self.limit_keys.local_key_usage(&buckets, reset, reset_id).await?)
             }
             PeerQuery::UsageIds => to_json(&self.usage_ids.report()),
+            PeerQuery::UsageLayout => to_json(&self.usage_ids.layout()),
+            PeerQuery::UsageTransfers => to_json(&self.usage_ids.transfer_status()),
+            PeerQuery::OpenTransfers(transfers) => {
+                self.usage_ids.open_here(&transfers);
+                to_json(&true)
+            }
+            PeerQuery::EndTransfers(rules) => {
+                self.usage_ids.end_here(&rules);
+                to_json(&true)
+            }
             PeerQuery::UsagePage(start) => {
                 to_json(&page_for_peer(self.api.node.cluster.as_deref(), start).await?)
             }

@@ -18,6 +18,7 @@ use super::carryover::carry_over;
 use super::moved_pools::MovedPools;
 use super::pool_map::PlanChange;
 use super::snapshots::SnapshotPublisher;
+use super::usage_ids::UsageIdSync;
 use super::warnings::unsafe_settings;
 use crate::lifecycle::boot_error::BootError;
 use crate::lifecycle::upgrade::OldProcesses;
@@ -51,6 +52,7 @@ pub(crate) struct PlanActivator {
     pub(crate) snapshots: Arc<SnapshotPublisher>,
     pub(crate) quic_resets: Arc<QuicResets>,
     pub(crate) moved_pools: Arc<MovedPools>,
+    pub(crate) usage_ids: Arc<UsageIdSync>,
 }
 
 impl PlanActivator {
@@ -73,6 +75,7 @@ impl PlanActivator {
         self.quic_resets.update_reset_policy();
         listeners.open(pending, &self.workers);
         self.old_processes.update_rules().await;
+        self.usage_ids.review_transfers().await;
         Ok(())
     }
 
@@ -105,6 +108,10 @@ impl PlanActivator {
         self.pool_overrides.update_added_backends(&plan, &next);
         build::wait_for_first_checks(&next, &previous).await;
         self.reloadables.reload(&plan, Reload::Load).await;
+        // A starting node cannot reach its peers yet, and opens its transfers later.
+        if self.usage_ids.node.phase.is_serving() {
+            self.usage_ids.open_everywhere(&self.rule_deps.usage_ids_for(&plan).transfers).await;
+        }
 
         // Connections in the accept queue of a closing listener are still served by its old rule.
         listeners.close_removed(&mut pending, &self.workers).await;

@@ -46,8 +46,7 @@ impl SnapshotPublisher {
         let plan = self.config.plan();
         next.tracer = self.spans.configure(&plan, &next.log_options);
         let limiters = [build::limiters(&next), self.auto_bans.configure(&plan)].concat();
-        self.rule_deps.limiters.set_usage_ids(self.rule_deps.usage_ids_for(&plan));
-        self.rule_deps.limiters.replace(limiters);
+        self.rule_deps.register_limiters(&plan, limiters);
         self.pool_overrides.choices.inherit_at_reload(previous, &next, change);
         self.pool_overrides.sync_pool_overrides(&plan, &next);
         crate::change::moved_pools::adopt_connections(previous, &next, &change.moves());

@@ -197,6 +197,7 @@ fn standalone_deps(
         verdicts: Arc::default(),
         votes: Arc::new(NoVotes),
         limiters: Arc::default(),
+        usage_edits: Arc::default(),
         permits: Arc::default(),
         pacers: Arc::default(),
         close_notify: Arc::default(),

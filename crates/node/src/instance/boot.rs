@@ -143,6 +143,7 @@ impl Node {
         }
         self.serving.override_updates.spawn(tasks);
         exchange::spawn(tasks, &self.core.node, &self.serving.usage_ids);
+        self.serving.usage_ids.spawn_reviews(tasks);
         services.start(tasks, Startup::Complete).await;
         tasks.spawn("traffic", record_traffic(Arc::downgrade(&self.admin.overview)));
         let overview = Arc::downgrade(&self.admin.overview);
@@ -194,10 +195,12 @@ impl Node {
         let mut pending = self.changes.activator.publish_plan(plan, &mut listeners).await?;
         let flows = self.upgrades.flows.expect_flows(takeover);
         if let Some(takeover) = takeover {
+            let transfers = self.core.rule_deps.usage_ids().transfers;
             Box::pin(self.upgrades.successor.take_over(takeover, &mut pending, &self.tasks))
                 .await
                 .map_err(BootError::Takeover)?;
             pending.reconfigure(&self.core.node.config.boot_plan.tcp);
+            Box::pin(self.serving.usage_ids.open_at_startup(&transfers)).await;
         } else if let Some(cluster) = &self.core.node.cluster {
             wait_for_peers(|| cluster.startup_sync()).await;
             Box::pin(self.core.node.peers.wait_until_known()).await;

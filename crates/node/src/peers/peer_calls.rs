@@ -23,6 +23,7 @@ use tidegate_cluster::cache::purges::PurgeRange;
 use tidegate_cluster::limits::sync::UsageCursor;
 use tidegate_cluster::overrides::OverrideReceipt;
 use tidegate_cluster::{CallError, Cluster, MemberView, PeerResponse};
+use tidegate_limits::usage_layout::UsageTransfer;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
@@ -84,6 +85,14 @@ pub(crate) enum PeerQuery {
     },
     /// The salt and the list IDs under which the node counts rate limit usage.
     UsageIds,
+    /// The requests that the node's rate limits count.
+    UsageLayout,
+    /// The digests of the node's rules, and its open transfers of usage.
+    UsageTransfers,
+    /// A request to open these transfers.
+    OpenTransfers(Vec<UsageTransfer>),
+    /// A request to end the transfers from the rules with these digests.
+    EndTransfers(Vec<u64>),
     /// The page of the node's owner tables that starts at this position, for a backup.
     UsagePage(UsageCursor),
     /// The state of a URL in the node's caches.

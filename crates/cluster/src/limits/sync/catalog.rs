@@ -20,11 +20,7 @@ impl LimitSync {
         }
         let basis = self.tables.lease_basis();
         let has_new_renames = self.tables.replace_catalog(Arc::clone(&catalog));
-        if let Some(owners) = self.tables.refresh_families(now) {
-            self.hand_over_to(now, owners);
-            // The keys have other owners now, so any peer may have the usage of any key.
-            self.catch_up.mark_all_out_of_sync(now);
-        }
+        self.refresh_families(now);
         self.tables.refresh_plans(now);
         for (alias, limit) in &catalog.aliases {
             if self.tables.merge_tables(now, *alias, *limit, levels) {
@@ -37,10 +33,30 @@ impl LimitSync {
         if has_new_renames {
             self.tables.copy_renamed_tiers(now, levels);
         }
+        for open in levels.take_open_transfers() {
+            if let Some(owners) = self.tables.set_open_transfers(now, open) {
+                self.reassign_keys(now, owners);
+                // A source that this node lacks can have tiers.
+                self.refresh_families(now);
+            }
+        }
         self.tables.follow_reload(now, levels);
         self.holder.follow_reload(&catalog);
         if self.tables.lease_basis() != basis {
             self.owner.start_term(now);
         }
+    }
+
+    fn refresh_families(&mut self, now: Instant) {
+        if let Some(owners) = self.tables.refresh_families(now) {
+            self.reassign_keys(now, owners);
+        }
+    }
+
+    /// Gives keys other `owners` although the members are the same.
+    fn reassign_keys(&mut self, now: Instant, owners: Owners) {
+        self.hand_over_to(now, owners);
+        // Any peer may now have the usage of any key.
+        self.catch_up.mark_all_out_of_sync(now);
     }
 }

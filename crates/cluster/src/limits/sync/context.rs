@@ -57,6 +57,13 @@ impl Context<'_> {
 
     /// See [`CatchUp::fetch`].
     pub(super) fn fetch(&mut self, now: Instant, key: LimitedKey) -> Option<FetchResult> {
-        self.catch_up.fetch(self.tables, &self.transport.links, now, key)
+        let (tables, links) = (&*self.tables, &self.transport.links);
+        let mut has_sources = true;
+        // The result for `key` includes the reservations in its sources, so only their usage is needed.
+        for source in tables.sources(key.0) {
+            has_sources &= self.catch_up.fetch(tables, links, now, (source, key.1)).is_some();
+        }
+        let result = self.catch_up.fetch(tables, links, now, key)?;
+        has_sources.then_some(result)
     }
 }

@@ -202,6 +202,7 @@ impl LimitSync {
                 && !self.holder.has_open_leases()
                 && !self.owner.has_held_reports()
                 && !self.tables.has_forwards()
+                && !self.tables.has_pending_transfers()
                 && self.handover.is_done()
                 && self.peers_agree()
                 && !self.transport.links.peers().any(|peer| {
@@ -299,6 +300,7 @@ impl LimitSync {
     /// recalls that it has missed.
     fn is_synced_to(&self, peer: Actor) -> bool {
         self.handover.is_done_for(peer)
+            && !self.tables.has_pending_transfers()
             && !self.owner.recall_log().has_missed_recalls(peer)
             && !self.resets.has_resets_for(&self.tables, &self.transport.links, peer)
             && !self.owner.has_reservations_owned_by(&self.tables, peer)

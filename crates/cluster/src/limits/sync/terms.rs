@@ -62,6 +62,7 @@ impl LimitSync {
             && cx.tables.has_slow_leases()
             && holder.members_agree(cx.tables)
             && !cx.tables.has_pending_moves()
+            && !cx.tables.has_open_transfers()
             && cx.all_members_respond()
             && cx.has_caught_up()
             && !cx.has_unread_resets();

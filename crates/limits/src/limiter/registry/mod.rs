@@ -1,6 +1,7 @@
 //! The registry of a node's limiters, and the cluster's only interface to them.
 
 mod catalog;
+mod edits;
 mod usage_ids;
 
 use std::collections::{HashMap, HashSet};
@@ -27,11 +28,12 @@ use super::reload::former_usage::FormerUsage;
 use super::reload::incoming::CopyObserver;
 use super::reload::renames::{Renames, find_renames, identities_of, rename};
 use super::reload::scope_change;
+use super::reload::transfers::{Heirs, RetainedUsage};
 use super::ticks::duration;
 use super::{ClockOrigin, Limiter};
 use crate::cluster_api::{
     ClusterSize, LevelSink, LevelUpdate, LimitCatalog, LimitIdentity, LimitSpec, MovedKeys,
-    NodeUsage, SavedBuckets, SeenUsage, TokenOutcome, UsageReport, UsageSource,
+    NodeUsage, OpenTransfers, SavedBuckets, SeenUsage, TokenOutcome, UsageReport, UsageSource,
 };
 use crate::plan::{Algorithm, LimitScope};
 use crate::usage_ids::UsageIds;
@@ -51,6 +53,8 @@ pub struct LimiterRegistry {
     moved_keys: Mutex<Vec<MovedKeys>>,
     /// The usage of limits that have just got cluster scope, until the cluster takes it.
     node_usage: Mutex<Vec<NodeUsage>>,
+    /// Each change of the open transfers, until the cluster takes it.
+    open_transfers: Mutex<Vec<OpenTransfers>>,
     exact: Arc<ExactChannel>,
     /// Selects the limiter that the next drain starts with.
     drain_rotation: AtomicUsize,
@@ -80,6 +84,9 @@ struct InitialState {
     /// The tiers of the plans of the previous process.
     saved_plans: HashSet<LimitId>,
     renames: Renames,
+    /// The limits that take over requests from the limits of the previous process.
+    heirs: Heirs,
+    retained: RetainedUsage,
     /// The current parent and the quota of each tier that only the previous process had.
     previous_tiers: HashMap<LimitId, (LimitId, Algorithm)>,
     former: FormerUsage,
@@ -110,6 +117,7 @@ impl LimiterRegistry {
             catalog: Mutex::default(),
             moved_keys: Mutex::default(),
             node_usage: Mutex::default(),
+            open_transfers: Mutex::default(),
             exact: Arc::default(),
             drain_rotation: AtomicUsize::new(0),
             initial: Mutex::new(InitialState {
@@ -119,6 +127,8 @@ impl LimiterRegistry {
                 saved_identities: Vec::new(),
                 saved_plans: HashSet::new(),
                 renames: Renames::new(),
+                heirs: Heirs::default(),
+                retained: RetainedUsage::default(),
                 previous_tiers: HashMap::new(),
                 former: FormerUsage::default(),
                 former_totals: FormerTotals::default(),
@@ -179,7 +189,8 @@ impl LimiterRegistry {
         let saved_identities = std::mem::take(&mut initial.saved_identities);
         initial.renames.extend(find_renames(&saved_identities, &identities_of(&limiters)));
         for saved in std::mem::take(&mut initial.saved) {
-            self.restore(&limiters, &rename(&initial.renames, saved), initial.saved_plans());
+            initial.heirs.copy(&saved, &limiters);
+            self.restore(&limiters, rename(&initial.renames, saved), &mut initial);
         }
         if self.catalog().is_none() {
             // The first load regards every plan as new, but a saved plan has its own usage.
@@ -277,6 +288,8 @@ impl LimiterRegistry {
     ) {
         let limiters = self.all_limiters.lock().clone();
         limiters.iter().for_each(|limiter| limiter.save(now, min_refill, save));
+        let retained = self.initial.lock().retained.at(now);
+        retained.into_iter().for_each(&mut *save);
         // The buckets of a standalone node are its admissions; see `expect_standalone_usage`.
         if self.owner_client.get().is_some() {
             scope_change::save(&limiters, now, save);
@@ -288,10 +301,11 @@ impl LimiterRegistry {
         let mut initial = self.initial.lock();
         // There is no catalog until the limits are first loaded, which then restores the buckets.
         if self.catalog().is_none() {
-            initial.saved.push(saved);
+            saved.append_to(&mut initial.saved);
             return;
         }
         let (limiters, previous_id) = (self.all_limiters.lock(), saved.limit);
+        initial.heirs.copy(&saved, &limiters);
         let saved = rename(&initial.renames, saved);
         // The old process may still request tokens for a tier that no longer exists under its ID.
         if limiters.find(previous_id).is_none()
@@ -299,15 +313,16 @@ impl LimiterRegistry {
         {
             initial.previous_tiers.insert(previous_id, (parent.plan().id, saved.algorithm));
         }
-        self.restore(&limiters, &saved, initial.saved_plans());
+        self.restore(&limiters, saved, &mut initial);
     }
 
     /// Restores one batch of saved usage. A batch with a `node_period` lists admissions under node
     /// scope, which are queued for the cluster if the limit now has cluster scope.
-    fn restore(&self, limiters: &LimiterSet, saved: &SavedBuckets, plans: SavedPlans<'_>) {
-        match saved.node_period {
-            Some(period) => self.queue_node_usage(scope_change::restore(limiters, saved, period)),
-            None => restore(limiters, saved, plans),
+    fn restore(&self, limiters: &LimiterSet, saved: SavedBuckets, initial: &mut InitialState) {
+        if let Some(period) = saved.node_period {
+            self.queue_node_usage(scope_change::restore(limiters, &saved, period));
+        } else if !restore(limiters, &saved, initial.saved_plans()) {
+            initial.retained.push(saved);
         }
     }
 
@@ -510,7 +525,10 @@ impl LevelSink for LimiterRegistry {
     }
 
     fn reset_key(&self, now: Instant, limit: LimitId, key: KeyHash) -> Duration {
-        self.initial.lock().former.forget(key);
+        let mut initial = self.initial.lock();
+        initial.former.forget(key);
+        initial.retained.forget(key);
+        drop(initial);
         let mut period = 0;
         for limiter in self.all_limiters.lock().iter().filter(|limiter| limiter.family() == limit) {
             limiter.reset_key(key, now);
@@ -550,6 +568,10 @@ impl LevelSink for LimiterRegistry {
 
     fn override_tier(&self, limit: LimitId, key: KeyHash) -> Option<LimitId> {
         self.shared.current().get(&limit)?.tier_index.lock().as_ref()?.tier_of(key)
+    }
+
+    fn take_open_transfers(&self) -> Vec<OpenTransfers> {
+        std::mem::take(&mut *self.open_transfers.lock())
     }
 
     fn take_node_usage(&self) -> Vec<NodeUsage> {

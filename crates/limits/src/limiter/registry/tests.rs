@@ -191,7 +191,14 @@ fn restored_key_continues_its_total_after_an_undone_removal() {
         let plan = LimitPlan { id, scope: LimitScope::Cluster, ..test_support::plan(algorithm) };
         let limiter = Arc::new(Limiter::new(plan, 11, 22, start));
         limiter.set_alternate_ids(AlternateIds {
-            identity: LimitIdentity { list: id, id, key: 0, counter: 0, algorithm: 0 },
+            identity: LimitIdentity {
+                list: id,
+                id,
+                key: 0,
+                counter: 0,
+                algorithm: 0,
+                period_secs: None,
+            },
             positional: id,
             previous: None,
             saved_as: [id; 4],

@@ -5,3 +5,4 @@ pub mod former_usage;
 pub(crate) mod incoming;
 pub(crate) mod renames;
 pub(super) mod scope_change;
+pub mod transfers;

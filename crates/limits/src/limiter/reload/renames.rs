@@ -13,13 +13,14 @@ pub(in crate::limiter) type Renames = BTreeMap<LimitId, LimitId>;
 
 /// Pairs each limit of one list with the previous limit that has the same ID, or else the same key
 /// and algorithm, or else the same key. A metered limit prefers a limit with the same cost source.
+/// Among equally good candidates, the closest period wins.
 ///
 /// For example, a route has two limits per client: 10 per second and 1,000 per day. An edit changes
 /// the latter to 7,000 per week. The first limit pairs by its ID, so the weekly limit continues the
 /// only remaining limit with its key.
 pub fn find_counterparts<T: Copy>(
     limits: &[LimitIdentity],
-    mut previous: Vec<(LimitIdentity, T)>,
+    previous: Vec<(LimitIdentity, T)>,
 ) -> Vec<Option<T>> {
     let criteria: [fn(&LimitIdentity, &LimitIdentity) -> bool; 5] = [
         |old, new| old.id == new.id,
@@ -28,14 +29,28 @@ pub fn find_counterparts<T: Copy>(
         |old, new| old.key == new.key && old.algorithm == new.algorithm,
         |old, new| old.key == new.key,
     ];
+    let mut candidates = Vec::new();
+    for (index, new) in limits.iter().enumerate() {
+        for (position, (old, _)) in previous.iter().enumerate() {
+            let rank = criteria.iter().position(|matches| matches(old, new));
+            candidates.extend(rank.map(|rank| (rank, period_ratio(old, new), index, position)));
+        }
+    }
+    candidates.sort_unstable();
+    let mut unpaired = Vec::from_iter(previous.into_iter().map(|(_, limit)| Some(limit)));
     let mut pairs = vec![None; limits.len()];
-    for matches in criteria {
-        for (limit, pair) in limits.iter().zip(&mut pairs).filter(|(_, pair)| pair.is_none()) {
-            let found = previous.iter().position(|(old, _)| matches(old, limit));
-            *pair = found.map(|index| previous.remove(index).1);
+    for (.., index, position) in candidates {
+        if pairs[index].is_none() {
+            pairs[index] = unpaired[position].take();
         }
     }
     pairs
+}
+
+/// The longer period of two limits as a percentage of the shorter one, or 0 if one is unknown.
+fn period_ratio(old: &LimitIdentity, new: &LimitIdentity) -> u64 {
+    let periods = old.period_secs.zip(new.period_secs);
+    periods.map_or(0, |(old, new)| old.max(new).max(1).saturating_mul(100) / old.min(new).max(1))
 }
 
 /// The identity of each distinct HTTP limit among `limiters`.

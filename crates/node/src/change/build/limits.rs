@@ -16,7 +16,7 @@ use tidegate_net::prefetch;
 use tidegate_proxy::{RuleSpec, Snapshot};
 
 use super::{RuleDeps, clock_origin};
-use crate::change::usage_ids::{ListIds, follow_edit};
+use crate::change::usage_ids::ListIds;
 
 /// Builds the rate limiters of one snapshot.
 pub(super) struct LimitBuilder<'a> {
@@ -33,7 +33,14 @@ pub(super) struct LimitBuilder<'a> {
 impl RuleDeps {
     /// The IDs under which the limits of `plan` would count.
     pub(crate) fn usage_ids_for(&self, plan: &Plan) -> UsageIds {
-        follow_edit(&self.usage_ids(), &plan.rules, time::unix_ms())
+        self.usage_edits.follow_edit(&self.usage_ids(), &plan.rules, time::unix_ms())
+    }
+
+    /// Makes the `limiters` of `plan` the running ones, and passes the local usage on to them.
+    pub(crate) fn register_limiters(&self, plan: &Plan, limiters: Vec<Arc<Limiter>>) {
+        let ids = self.usage_ids_for(plan);
+        self.limiters.set_usage_ids(ids.clone());
+        self.limiters.replace_after_edit(limiters, &ids.transfers, time::now());
     }
 
     /// The IDs of the running limits.
@@ -60,7 +67,7 @@ impl<'a> LimitBuilder<'a> {
         }
         LimitBuilder {
             has_new_ids,
-            ids: ListIds::new(&ids),
+            ids: ListIds::of(&ids.lists),
             salt,
             secret: deps.secret,
             requests,

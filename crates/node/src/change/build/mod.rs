@@ -6,6 +6,7 @@ use std::io;
 use std::sync::Arc;
 
 use super::moves::Move;
+use super::usage_ids::EditCache;
 use tidegate_base::auth::api_keys::Revocations;
 use tidegate_base::auth::jwt::TokenCache;
 use tidegate_base::balance::LoadTable;
@@ -57,6 +58,7 @@ pub(crate) struct RuleDeps {
     pub(crate) loads: Arc<LoadTable>,
     pub(crate) circuits: Arc<CircuitTable>,
     pub(crate) limiters: Arc<LimiterRegistry>,
+    pub(crate) usage_edits: Arc<EditCache>,
     pub(crate) permits: Arc<PermitStore>,
     pub(crate) pacers: Arc<SharedPacers>,
     /// Notified when connections to a backend must be closed.

@@ -55,6 +55,7 @@ pub(crate) fn rule_deps() -> RuleDeps {
         loads: Arc::default(),
         circuits: Arc::default(),
         limiters: Arc::default(),
+        usage_edits: Arc::default(),
         permits: Arc::default(),
         pacers: Arc::default(),
         close_notify: Arc::default(),

@@ -1,12 +1,16 @@
 //! Selects one salt, and one ID for each list, among nodes with different histories.
 
 use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use tidegate_base::common::{LimitId, stable_hash};
 use tidegate_limits::usage_ids::{ListId, ListTraits, Salt, UsageIds};
+use tidegate_limits::usage_layout::UsageLayout;
 
-use super::pairing::{find_predecessors, route_identity};
+use super::comparison::Comparison;
+use super::pairing::{NamedList, find_predecessors};
+use super::transfers::{UsageChange, follow_requests};
 
 /// Maximum number of lists in a response, which must not exceed 1 MiB. A list takes up to 200 bytes.
 const MAX_LISTS: usize = 4096;
@@ -18,6 +22,9 @@ pub(crate) struct PeerIds {
     weight: u64,
     /// The lists that need agreement come first. Only a node with other names needs the rest.
     lists: Vec<PeerList>,
+    /// Only a node that is new to the cluster requests the layout, with a separate query.
+    #[serde(skip)]
+    layout: Arc<UsageLayout>,
 }
 
 /// The compact form of a [`ListId`] that is in use.
@@ -28,7 +35,21 @@ impl PeerIds {
     pub(crate) fn new(ids: &UsageIds) -> Self {
         let others = ids.lists.iter().filter(|list| !list.is_removed && !list.needs_agreement());
         let lists = needing_agreement(ids).chain(others).take(MAX_LISTS).map(PeerList::new);
-        PeerIds { salt: ids.salt.value, weight: ids.salt.weight, lists: lists.collect() }
+        let (salt, weight) = (ids.salt.value, ids.salt.weight);
+        PeerIds { salt, weight, lists: lists.collect(), layout: Arc::default() }
+    }
+
+    /// Adds the peer's `layout`. Nodes may serve different sites on one port, so a rule is omitted
+    /// unless a rule of `own` has its name or its backends.
+    pub(super) fn with_layout(self, mut layout: UsageLayout, own: &UsageIds) -> Self {
+        let names: HashSet<_> = own.layout.rules.iter().map(|rule| &rule.name).collect();
+        let backends: HashSet<_> = own.layout.rules.iter().map(|rule| rule.backends).collect();
+        layout.rules.retain(|rule| names.contains(&rule.name) || backends.contains(&rule.backends));
+        PeerIds { layout: Arc::new(layout), ..self }
+    }
+
+    fn lists(&self) -> Vec<ListId> {
+        self.lists.iter().copied().map(PeerList::expand).collect()
     }
 }
 
@@ -63,8 +84,8 @@ pub(super) fn digest(ids: &UsageIds) -> u64 {
 pub(super) fn adopt(own: &UsageIds, peer: &PeerIds) -> UsageIds {
     let (weight, value) = (own.salt.weight, own.salt.value).max((peer.weight, peer.salt));
     let mut adopted = HashMap::new();
-    let peer_lists = Vec::from_iter(peer.lists.iter().copied().map(PeerList::expand));
-    for (index, other) in counterparts(own, &peer_lists) {
+    let peer_lists = peer.lists();
+    for (index, other) in counterparts(own, &peer_lists, &peer.layout) {
         let list = &own.lists[index];
         if other.id != list.id && prevails(other, list, own.is_tentative) {
             adopted.insert(index, ListId { id: other.id, since_ms: other.since_ms, ..*list });
@@ -81,6 +102,21 @@ pub(super) fn adopt(own: &UsageIds, peer: &PeerIds) -> UsageIds {
         is_tentative: false,
         ..own.clone()
     }
+}
+
+/// The effect of an edit from the rules of `peer` to those of `own`, which has adopted its IDs.
+pub(super) fn change_from(peer: &PeerIds, own: &UsageIds, unix_ms: u64) -> UsageChange {
+    let layout = Arc::clone(&peer.layout);
+    let old = UsageIds { lists: peer.lists().into(), layout, ..UsageIds::default() };
+    let lists = Vec::from_iter(own.lists.iter().copied().filter(|list| !list.is_removed));
+    let comparison =
+        Comparison::new((&old.layout.rules, &old.lists), (&own.layout.rules, &named_lists(own)));
+    follow_requests(&comparison, &old, &lists, unix_ms)
+}
+
+fn named_lists(ids: &UsageIds) -> Vec<NamedList> {
+    let in_use = ids.lists.iter().filter(|list| !list.is_removed);
+    in_use.map(|list| (list.configured, list.traits)).collect()
 }
 
 fn needing_agreement(ids: &UsageIds) -> impl Iterator<Item = &ListId> {
@@ -109,12 +145,20 @@ fn signature(traits: &ListTraits) -> Option<u64> {
 /// Pairs the index of each `own` list with a list of the peer, as if an edit had turned the peer's
 /// rules into the local rules. The remaining lists of rules that are named after an address pair by
 /// their signature, in file order.
-fn counterparts<'a>(own: &UsageIds, peer: &'a [ListId]) -> Vec<(usize, &'a ListId)> {
+fn counterparts<'a>(
+    own: &UsageIds,
+    peer: &'a [ListId],
+    layout: &UsageLayout,
+) -> Vec<(usize, &'a ListId)> {
     let in_use = Vec::from_iter(own.lists.iter().enumerate().filter(|(_, list)| !list.is_removed));
-    let named = Vec::from_iter(in_use.iter().map(|(_, list)| (list.configured, list.traits)));
+    let named = named_lists(own);
+    let comparison = (!layout.rules.is_empty())
+        .then(|| Comparison::new((&layout.rules, peer), (&own.layout.rules, &named)));
     let mut pairs = Vec::new();
     let mut groups: HashMap<u64, (Vec<usize>, Vec<&ListId>)> = HashMap::new();
-    for ((index, list), other) in in_use.into_iter().zip(find_predecessors(peer, &named)) {
+    for ((index, list), other) in
+        in_use.into_iter().zip(find_predecessors(peer, &named, comparison.as_ref()))
+    {
         if let Some(other) = other
             && is_same_list(other, list, own.is_tentative)
         {
@@ -141,8 +185,9 @@ fn counterparts<'a>(own: &UsageIds, peer: &'a [ListId]) -> Vec<(usize, &'a ListI
 /// edit. Only a newcomer, which cannot have followed the edit itself, accepts another match.
 fn is_same_list(peer: &ListId, own: &ListId, is_newcomer: bool) -> bool {
     let service = |list: &ListTraits| (list.quotas, list.backends, list.port);
+    let route = |list: &ListTraits| (list.keys, list.clients, list.backends);
     peer.configured == own.configured
-        || route_identity(&peer.traits) == route_identity(&own.traits)
+        || route(&peer.traits) == route(&own.traits)
         || is_newcomer && service(&peer.traits) == service(&own.traits)
 }
 

@@ -3,10 +3,12 @@
 use std::slice;
 
 use tidegate_base::common::{LimitId, stable_hash};
-use tidegate_config::RuleSet;
-use tidegate_limits::Algorithm;
-use tidegate_limits::request_limits::{RequestLimitPlan, key_name};
+use tidegate_limits::request_limits::{
+    RequestLimitPlan, counter_name, key_name, period_secs, stable_id,
+};
 use tidegate_limits::usage_ids::ListTraits;
+use tidegate_limits::usage_layout::CountingLimit;
+use tidegate_limits::{Algorithm, LimitPlan};
 use tidegate_proxy::RuleSpec;
 use tidegate_proxy::plan::http_plan::{RouteMatch, RoutePlan};
 use tidegate_proxy::upstream::PoolPlan;
@@ -17,47 +19,65 @@ use crate::change::route_id::request_hash;
 pub(super) struct List<'a> {
     pub(super) configured: LimitId,
     pub(super) traits: ListTraits,
+    /// The limits, under their IDs from the configuration.
+    pub(super) limits: Vec<CountingLimit>,
     /// Empty for a TCP or UDP rule.
-    pub(super) plans: &'a [RequestLimitPlan],
+    plans: &'a [RequestLimitPlan],
 }
 
-/// Returns the lists of `rules`, in file order.
-pub(super) fn describe(rules: &RuleSet) -> Vec<List<'_>> {
-    let mut lists = Vec::new();
-    for rule in rules {
-        lists.extend(connection_list(rule));
-        let Some(http) = &rule.http else { continue };
-        lists.extend(request_list(&http.rate_limits, || place(rule, "", &RouteMatch::default())));
-        for route in &http.routes {
-            lists.extend(request_list(&route.rate_limits, || route_place(rule, route)));
+impl List<'_> {
+    /// The IDs of the limits if the list has the ID `list`.
+    pub(super) fn limit_ids(&self, list: LimitId) -> Vec<LimitId> {
+        if self.plans.is_empty() {
+            return vec![list];
         }
-        for shared in &http.shared_limits {
-            let name = shared.plan.name.rsplit('#').next().unwrap_or_default();
-            lists.extend(request_list(slice::from_ref(&shared.plan), || {
-                // A shared limit has no clients of its own.
-                let traits = place(rule, &format!("#{name}"), &RouteMatch::default());
-                ListTraits { clients: traits.clients ^ traits.name, ..traits }
-            }));
-        }
+        (0..self.plans.len()).map(|index| stable_id(list, self.plans, index)).collect()
+    }
+}
+
+/// Returns the lists of `rule`, in file order.
+pub(super) fn lists_of(rule: &RuleSpec) -> Vec<List<'_>> {
+    let mut lists = Vec::from_iter(connection_list(rule));
+    let Some(http) = &rule.http else { return lists };
+    lists.extend(request_list(&http.rate_limits, || place(rule, "", &RouteMatch::default())));
+    for route in &http.routes {
+        lists.extend(request_list(&route.rate_limits, || route_place(rule, route)));
+    }
+    for shared in &http.shared_limits {
+        let name = shared.plan.name.rsplit('#').next().unwrap_or_default();
+        lists.extend(request_list(slice::from_ref(&shared.plan), || {
+            // A shared limit has no clients of its own.
+            let traits = place(rule, &format!("#{name}"), &RouteMatch::default());
+            ListTraits { clients: traits.clients ^ traits.name, ..traits }
+        }));
     }
     lists
 }
 
-/// Whether `list` applies to all hosts and paths of its rule.
-pub(super) fn is_rule_wide(list: &ListTraits) -> bool {
-    list.path == request_hash(&RouteMatch::default(), &[])
+/// Whether `rule` is named after a specific address, which may differ between nodes.
+pub(super) fn is_named_by_address(rule: &RuleSpec) -> bool {
+    rule.listen_ranges.first().is_some_and(|range| {
+        !range.first().ip().is_unspecified()
+            && rule.name.0.trim_end_matches("-udp") == range.to_string()
+    })
+}
+
+pub(super) fn backends_hash<'a>(pools: impl IntoIterator<Item = &'a PoolPlan>) -> u64 {
+    let backends = pools.into_iter().flat_map(|pool| &pool.backends);
+    hash_set(backends.map(|backend| backend.address.to_string()))
 }
 
 fn connection_list(rule: &RuleSpec) -> Option<List<'_>> {
     let (limit, clients) = (rule.rate_limit.as_ref()?, &rule.limit_clients);
     let (is_udp, geo_key) = (rule.udp.is_some(), clients.geo_key.map(|key| key.name()));
     let key = format!("{is_udp} {:?} {:?} {geo_key:?}", limit.key, clients.ipv4_prefix);
+    let limits = vec![counting_limit(limit.id, limit, &key)];
     let traits = ListTraits {
         quotas: hash_set([quota_text(limit.algorithm)]),
         keys: hash_set([key]),
         ..place(rule, "", &RouteMatch::default())
     };
-    Some(List { configured: limit.id, traits, plans: &[] })
+    Some(List { configured: limit.id, traits, limits, plans: &[] })
 }
 
 /// Returns `None` if there are no `plans`. Most routes have none, so `place` is computed on demand.
@@ -69,15 +89,28 @@ fn request_list(
     let quotas =
         plans.iter().map(|plan| format!("{} {}", key_name(plan), quota_text(plan.limit.algorithm)));
     let keys = hash_set(plans.iter().map(key_name));
+    let limits =
+        plans.iter().map(|plan| counting_limit(configured, &plan.limit, &counter_name(plan)));
     Some(List {
         configured,
         traits: ListTraits { keys, quotas: hash_set(quotas), ..place() },
+        limits: limits.collect(),
         plans,
     })
 }
 
+/// `key` names the attribute that `limit` counts by, and its unit.
+fn counting_limit(list: LimitId, limit: &LimitPlan, key: &str) -> CountingLimit {
+    CountingLimit {
+        list,
+        id: limit.id,
+        key: stable_hash(limit.ipv6_prefix.into(), key.as_bytes()),
+        period_secs: period_secs(limit.algorithm),
+    }
+}
+
 fn route_place(rule: &RuleSpec, route: &RoutePlan) -> ListTraits {
-    let pools = route.action.groups().iter().map(|group| backends_hash(&group.pool));
+    let pools = route.action.groups().iter().map(|group| backends_hash([&*group.pool]));
     let backends = pools.fold(0, u64::wrapping_add);
     ListTraits { backends, ..place(rule, &route.name, &route.matches) }
 }
@@ -100,17 +133,10 @@ fn place(rule: &RuleSpec, name: &str, matches: &RouteMatch) -> ListTraits {
         port: range.map_or(0, |range| range.first().port()),
         name: stable_hash(0, name.as_bytes()),
         path: request_hash(&first, &[]),
-        backends: backends_hash(&rule.pool),
-        is_named_by_address: range.is_some_and(|range| {
-            !range.first().ip().is_unspecified()
-                && rule.name.0.trim_end_matches("-udp") == range.to_string()
-        }),
+        backends: backends_hash([&rule.pool]),
+        is_named_by_address: is_named_by_address(rule),
         ..ListTraits::default()
     }
-}
-
-fn backends_hash(pool: &PoolPlan) -> u64 {
-    hash_set(pool.backends.iter().map(|backend| backend.address.to_string()))
 }
 
 fn quota_text(algorithm: Algorithm) -> String {

@@ -1,28 +1,39 @@
-//! Keeps the salt and the IDs of rate limits across edits, so that their usage stays valid.
+//! Makes the usage of rate limits follow their requests through edits.
 //!
 //! ```text
 //! usage file or old process ── inherit ──▶ UsageIds ── follow_edit ──▶ limiters of the next snapshot
-//!                                            ▲
-//!                          peers ── adopt ───┘
+//!                                            ▲             │
+//!                          peers ── adopt ───┘             └─ transfers ─▶ local tables and owners
 //! ```
 //!
 //! A renamed rule or route keeps the ID of its former name. Nodes with the old and the new
-//! configuration therefore share one counter throughout a rollout.
+//! configuration therefore share one counter throughout a rollout. A limit that takes over requests
+//! under another ID gets a transfer instead.
 
 mod agreement;
+mod comparison;
+mod edit;
+mod former_rules;
+mod layout;
 mod lists;
 mod pairing;
 mod previous;
+#[cfg(test)]
+mod random_edits;
+mod rollout;
 mod sync;
 #[cfg(test)]
 mod tests;
+mod transfers;
 
 use std::collections::HashMap;
 
 use tidegate_base::common::LimitId;
-use tidegate_limits::usage_ids::UsageIds;
+use tidegate_limits::usage_ids::ListId;
 
-pub(crate) use self::pairing::follow_edit;
+pub(crate) use self::edit::EditCache;
+#[cfg(test)]
+pub(crate) use self::edit::follow_edit;
 pub(crate) use self::previous::{PreviousUsage, derived_salt, inherit};
 pub(crate) use self::sync::UsageIdSync;
 
@@ -31,8 +42,8 @@ pub(crate) use self::sync::UsageIdSync;
 pub(crate) struct ListIds(HashMap<LimitId, LimitId>);
 
 impl ListIds {
-    pub(crate) fn new(ids: &UsageIds) -> Self {
-        let changed = ids.lists.iter().filter(|list| list.id != list.configured);
+    pub(crate) fn of(lists: &[ListId]) -> Self {
+        let changed = lists.iter().filter(|list| list.id != list.configured);
         ListIds(changed.map(|list| (list.configured, list.id)).collect())
     }
 

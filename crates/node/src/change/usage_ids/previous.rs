@@ -7,7 +7,6 @@ use tidegate_cluster::limits::usage_file::{self, SavedIds};
 use tidegate_cluster::limits::usage_store;
 use tidegate_config::Plan;
 use tidegate_limits::LimiterRegistry;
-use tidegate_limits::cluster_api::LimitIdentity;
 use tidegate_limits::usage_ids::{Salt, UsageIds};
 
 use crate::storage::registry::{OWNER, USAGE};
@@ -23,7 +22,6 @@ pub(crate) enum PreviousUsage {
     Derived {
         is_clustered: bool,
         is_plaintext: bool,
-        limits: Vec<LimitIdentity>,
     },
 }
 
@@ -35,7 +33,7 @@ impl PreviousUsage {
             None => plan.acme.state_dir.as_deref()?,
         };
         let bytes = usage_store::read(&USAGE.path(dir)).ok()?;
-        let SavedIds { ids, identities, has_owner_table } = usage_file::read_ids(&bytes).ok()?;
+        let SavedIds { ids, has_owner_table } = usage_file::read_ids(&bytes).ok()?;
         if let Some(ids) = ids {
             return Some(PreviousUsage::Known(ids));
         }
@@ -44,7 +42,6 @@ impl PreviousUsage {
             // After a restore, the file exists but has no complete record yet.
             is_clustered: has_owner_table || OWNER.path(dir).exists(),
             is_plaintext: record.is_some_and(|record| !record.has_keys()),
-            limits: identities,
         })
     }
 }
@@ -55,14 +52,13 @@ pub(crate) fn inherit(plan: &Plan, previous: Option<PreviousUsage>, limiters: &L
     let configured = cluster.map_or(0, |cluster| cluster.client_salt());
     let ids = match previous {
         Some(PreviousUsage::Known(ids)) => ids,
-        Some(PreviousUsage::Derived { is_clustered, is_plaintext, limits }) => {
+        Some(PreviousUsage::Derived { is_clustered, is_plaintext }) => {
             let value = match cluster {
                 Some(cluster) if is_plaintext => cluster.plaintext_salt(),
                 Some(_) if is_clustered => configured,
                 _ => 0,
             };
-            let salt = derived_salt(value, is_clustered);
-            UsageIds { salt, previous_limits: limits.into(), ..UsageIds::default() }
+            UsageIds { salt: derived_salt(value, is_clustered), ..UsageIds::default() }
         }
         None => {
             UsageIds { salt: Salt { value: configured, ..Salt::default() }, ..UsageIds::default() }

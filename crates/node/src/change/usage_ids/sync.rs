@@ -1,14 +1,18 @@
 //! Compares the node's IDs with those of its peers, and rebuilds its limiters if it adopts others.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tidegate_base::common::time;
 use tidegate_cluster::{CallError, Cluster, MemberView};
+use tidegate_limits::usage_layout::{UsageLayout, UsageTransfer};
 use tidegate_limits::{LevelSink as _, LimiterRegistry};
 use tokio::time::sleep;
 
 use super::agreement::{self, PeerIds};
+use super::former_rules;
+use super::rollout::OpenTransfers;
 use crate::change::snapshots::SnapshotPublisher;
 use crate::peers::exchange::{Exchange, Outcome, Topic};
 use crate::peers::peer_calls::{PeerQuery, parse_envelope};
@@ -27,6 +31,7 @@ pub(crate) struct UsageIdSync {
     pub(crate) node: Arc<NodeHandles>,
     pub(crate) limiters: Arc<LimiterRegistry>,
     pub(crate) snapshots: Arc<SnapshotPublisher>,
+    pub(crate) open_transfers: OpenTransfers,
 }
 
 impl UsageIdSync {
@@ -35,35 +40,71 @@ impl UsageIdSync {
         PeerIds::new(&self.limiters.weighed_usage_ids().unwrap_or_default())
     }
 
+    /// The response to [`PeerQuery::UsageLayout`].
+    pub(crate) fn layout(&self) -> Arc<UsageLayout> {
+        self.limiters.usage_ids().unwrap_or_default().layout
+    }
+
     /// Adopts the IDs of the peers before the node serves clients. The caller holds the `listeners` lock.
     pub(crate) async fn adopt_at_startup(&self) {
         let Some(cluster) = &self.node.cluster else { return };
+        let own = self.limiters.usage_ids().unwrap_or_default();
+        let mut transfers = BTreeSet::from_iter(own.transfers.iter().copied());
         // A silent peer would delay the start for nothing. The exchange follows in any case.
-        if self.limiters.usage_ids().is_none_or(|ids| ids.lists.is_empty()) {
+        if own.lists.is_empty() {
             return;
         }
         // A peer may be busy, and the local list of members lags behind gossip.
         let deadline = time::now() + STARTUP_TIMEOUT;
-        while !self.adopt_from_peers(cluster).await && time::now() < deadline {
+        while !self.adopt_from_peers(cluster, &mut transfers).await && time::now() < deadline {
             sleep(STARTUP_RETRY_DELAY).await;
         }
+        self.open_at_startup(&Vec::from_iter(transfers)).await;
     }
 
-    /// Returns false if the node has active peers, but has learned the IDs of none.
-    async fn adopt_from_peers(&self, cluster: &Cluster) -> bool {
+    /// Returns false if the node has active peers, but has learned the IDs of none. A node that is new
+    /// to the cluster regards its rules as an edit of the peers' rules, and adds the `transfers`.
+    async fn adopt_from_peers(
+        &self,
+        cluster: &Cluster,
+        transfers: &mut BTreeSet<UsageTransfer>,
+    ) -> bool {
         let select = |peers: &mut Vec<&MemberView>| peers.truncate(MAX_STARTUP_PEERS);
         let responses = self.node.peers.call_representatives(&PeerQuery::UsageIds, select).await;
-        let mut is_done = responses.is_empty() && !cluster.has_active_peer();
-        let members = cluster.members();
+        if responses.is_empty() && !cluster.has_active_peer() {
+            return true;
+        }
+        let (members, own) = (cluster.members(), self.limiters.usage_ids().unwrap_or_default());
+        let mut known = Vec::new();
         for response in responses {
             if let Some(peer) = members.iter().find(|member| member.name == response.node)
-                && let Some(ids) = parse_ids(response.result)
+                && let Some(mut ids) = parse_ids(response.result)
             {
+                if own.is_tentative
+                    && let Ok(layout) =
+                        self.node.peers.query_peer(&peer.name, &PeerQuery::UsageLayout).await
+                {
+                    ids = ids.with_layout(layout, &own);
+                }
                 self.adopt(peer, &ids);
-                is_done = true;
+                known.push(ids);
             }
         }
-        is_done
+        if own.is_tentative {
+            transfers.extend(known.iter().flat_map(|ids| self.follow_peer(ids)));
+        }
+        !known.is_empty()
+    }
+
+    /// Remembers the former rules of `peer`, and returns the transfers from its limits.
+    fn follow_peer(&self, peer: &PeerIds) -> BTreeSet<UsageTransfer> {
+        let mut own = self.limiters.usage_ids().unwrap_or_default();
+        let change = agreement::change_from(peer, &own, time::unix_ms());
+        for rule in change.former {
+            former_rules::add(&mut Arc::make_mut(&mut own.layout).former, rule);
+        }
+        self.limiters.set_usage_ids(own);
+        change.transfers
     }
 
     /// The caller holds the `listeners` lock.

@@ -1,8 +1,8 @@
 use std::path::Path;
 
 use tidegate_config::Plan;
-use tidegate_limits::request_limits::list_identities;
-use tidegate_limits::usage_ids::Salt;
+use tidegate_limits::usage_ids::{Salt, UsageIds};
+use tidegate_limits::usage_layout::CountingLimit;
 
 use super::agreement::{PeerIds, adopt, digest};
 use super::*;
@@ -48,25 +48,60 @@ fn origins(old: &UsageIds, new: &UsageIds) -> Vec<Option<usize>> {
     in_use(new).iter().map(|id| in_use(old).iter().position(|old| old == id)).collect()
 }
 
+/// For each list of `new`, the positions of the lists in `old` whose usage it continues.
+fn sources(old: &UsageIds, new: &UsageIds) -> Vec<Vec<usize>> {
+    let sources = |target: &CountingLimit| {
+        let is_source = |(limit, _): &(&CountingLimit, usize)| {
+            let pairs = new.transfers.iter().map(|transfer| (transfer.from, transfer.to));
+            pairs.chain([(target.id, target.id)]).any(|pair| pair == (limit.id, target.id))
+        };
+        let limits = old.layout.rules[0].limits.iter().zip(0..);
+        limits.filter(is_source).map(|(_, position)| position).collect()
+    };
+    new.layout.rules[0].limits.iter().map(sources).collect()
+}
+
 #[test]
-fn renamed_list_keeps_its_id() {
+fn list_keeps_its_id_if_it_keeps_its_requests() {
     let first = "w@0.0.0.0 a=5 b=5 c=9";
     for (edited, expected) in [
         ("v@0.0.0.0 c=9 b=7 a=5", [Some(2), Some(1), Some(0)]),
         ("v@10.0.0.1 b=5 a=5 c=9", [Some(1), Some(0), Some(2)]),
         ("w@0.0.0.0 GET:b=5 GET:a=5 c=9", [Some(1), Some(0), Some(2)]),
-        ("w@0.0.0.0 x=5 GET:a=5 c=9", [Some(1), Some(0), Some(2)]),
-        ("w@0.0.0.0 z=9 x=5 y=5", [Some(2), Some(0), Some(1)]),
+        ("w@0.0.0.0 x=5 GET:a=5 c=9", [None, Some(0), Some(2)]),
+        ("w@0.0.0.0 z=9 x=5 y=5", [None, None, None]),
         ("w@0.0.0.0 a=5 b=5 z=8", [Some(0), Some(1), None]),
         ("w@0.0.0.0 a=5 b=5 z=9>other", [Some(0), Some(1), None]),
         ("w@0.0.0.0 a=5 b=5 GET:c=8>other", [Some(0), Some(1), Some(2)]),
         ("w@0.0.0.0 a=5 y=7 z=8", [Some(0), None, None]),
     ] {
-        assert_eq!(
-            origins(&history(&[first], 0), &history(&[first, edited], 0)),
-            expected,
-            "{edited}"
-        );
+        let new = history(&[first, edited], 0);
+        assert_eq!(origins(&history(&[first], 0), &new), expected, "{edited}");
+        assert!(new.transfers.is_empty(), "{edited}");
+    }
+}
+
+#[test]
+fn limit_continues_from_each_limit_whose_requests_it_takes_over() {
+    for (first, edited, expected) in [
+        ("a=5", "GET:a=5 a=5", &[&[0][..], &[0]][..]),
+        ("GET:a=5", "HEAD:a=5 GET:a=5", &[&[0], &[0]]),
+        ("GET:a=5 PUT:a=5 b=5", "a=5 b=5", &[&[0, 1], &[2]]),
+        ("p~a=5 q~b=5", "q~a=5 p~b=5", &[&[0], &[1]]),
+        ("p~a=5 q~b=5", "legacy~a=5 p~c=5", &[&[0], &[0]]),
+    ] {
+        let [first, edited] = [first, edited].map(|routes| format!("w@0.0.0.0 {routes}"));
+        let new = history(&[&first, &edited], 0);
+        assert_eq!(sources(&history(&[&first], 0), &new), expected, "{edited}");
+    }
+}
+
+#[test]
+fn state_of_the_previous_release_follows_a_rename_without_a_layout() {
+    let old = UsageIds { layout: Default::default(), ..history(&["w@0.0.0.0 a=5 b=9"], 0) };
+    for edited in ["v@0.0.0.0 b=7 a=7", "w@0.0.0.0 GET:b=9 GET:a=5"] {
+        let new = follow_edit(&old, &plan(edited).rules, 0);
+        assert_eq!(origins(&old, &new), [Some(1), Some(0)], "{edited}");
     }
 }
 
@@ -113,7 +148,7 @@ fn quota_keeps_its_id_when_it_moves_between_a_route_and_its_rule() {
     for (before, after, expected) in [
         (&on_route, &on_rule(5), Some(0)),
         (&on_rule(5), &on_route, Some(0)),
-        (&on_route, &on_rule(6), None),
+        (&on_route, &on_rule(6), Some(0)),
     ] {
         let old = follow_edit(&UsageIds::default(), &before.rules, 0);
         assert_eq!(origins(&old, &follow_edit(&old, &after.rules, 0)), [expected]);
@@ -125,7 +160,7 @@ fn list_that_takes_the_name_of_a_removed_list_keeps_its_id() {
     let edits = ["w@0.0.0.0 p~a=5 t~b=9", "w@0.0.0.0 q~a=5 t~b=9", "w@0.0.0.0 t~b=9"];
     let old = history(&edits, 0);
     let new = follow_edit(&old, &plan("w@0.0.0.0 q~b=9").rules, 0);
-    assert_eq!(ListIds::new(&new).get(new.lists[0].configured), in_use(&old)[0]);
+    assert_eq!(ListIds::of(&new.lists).get(new.lists[0].configured), in_use(&old)[0]);
 }
 
 #[test]
@@ -155,7 +190,7 @@ fn response_to_a_peer_is_smaller_than_one_mebibyte() {
 
 #[test]
 fn former_name_gets_a_new_counter_and_an_undone_removal_keeps_its_id() {
-    let edits = ["w@0.0.0.0 a=5", "w@0.0.0.0 b=5", "w@0.0.0.0 a=5 b=5", "w@0.0.0.0 a=5"];
+    let edits = ["w@0.0.0.0 p~b=5", "w@0.0.0.0 q~b=5", "w@0.0.0.0 p~a=5 q~b=5", "w@0.0.0.0 p~a=5"];
     let both = history(&edits[..3], 0);
     assert_eq!(origins(&history(&edits[..1], 0), &both), [None, Some(0)]);
     let restored = follow_edit(&history(&edits, 0), &plan(edits[2]).rules, 0);
@@ -164,17 +199,6 @@ fn former_name_gets_a_new_counter_and_an_undone_removal_keeps_its_id() {
     let newcomer = adopt(&history(&edits[2..3], 9), &PeerIds::new(&both));
     assert!(newcomer.needs_rebuild);
     assert_eq!((in_use(&newcomer), digest(&newcomer)), (in_use(&both), digest(&both)));
-}
-
-#[test]
-fn list_of_a_process_without_traits_is_recognized_by_its_limits() {
-    let old = plan("w@0.0.0.0 a=5 b=5 c=9");
-    let limits = lists::describe(&old.rules)
-        .into_iter()
-        .flat_map(|list| list_identities(list.configured, list.plans));
-    let saved = UsageIds { previous_limits: limits.collect(), ..UsageIds::default() };
-    let new = follow_edit(&saved, &plan("v@0.0.0.0 c=9 a=5 b=5").rules, 0);
-    assert_eq!(origins(&history(&["w@0.0.0.0 a=5 b=5 c=9"], 0), &new), [Some(2), None, None]);
 }
 
 #[test]
@@ -189,8 +213,8 @@ fn unnamed_rules_on_different_addresses_take_the_oldest_ids() {
 
 #[test]
 fn node_never_gives_two_lists_the_same_id() {
-    let renamed = history(&["w@0.0.0.0 a=5", "w@0.0.0.0 b=5"], 0);
-    assert!(!adopt(&history(&["w@0.0.0.0 a=5 b=5"], 9), &PeerIds::new(&renamed)).needs_rebuild);
+    let renamed = history(&["w@0.0.0.0 p~b=5", "w@0.0.0.0 q~b=5"], 0);
+    assert!(!adopt(&history(&["w@0.0.0.0 p~a=5 q~b=5"], 9), &PeerIds::new(&renamed)).needs_rebuild);
 }
 
 #[test]

@@ -34,6 +34,9 @@ pub(crate) struct LimitSummary {
     pub(super) label: Option<String>,
     /// The ID and the limits of each rule, route and shared limit.
     pub(super) lists: Vec<(LimitId, Vec<CountedLimit>)>,
+    /// The limits that continue from the usage of a limit with another ID.
+    #[serde(skip)]
+    pub(super) heirs: BTreeSet<LimitId>,
 }
 
 /// How one limit counts.
@@ -77,12 +80,13 @@ pub(super) struct UserSource {
 
 impl LimitSummary {
     pub(crate) fn new(rules: &RuleSet, cluster: Option<&ClusterPlan>, ids: &UsageIds) -> Self {
-        let (label, ids) = (cluster.map(|cluster| cluster.label.clone()), &ListIds::new(ids));
+        let heirs = ids.transfers.iter().map(|transfer| transfer.to).collect();
+        let (label, ids) = (cluster.map(|cluster| cluster.label.clone()), &ListIds::of(&ids.lists));
         let cluster = cluster.map(|cluster| {
             let salt = cluster.keys.as_ref().and_then(|keys| keys.keyring.client_salt());
             stable_hash(salt.unwrap_or(0), cluster.label.as_bytes())
         });
-        let mut summary = LimitSummary { cluster, label, lists: Vec::new() };
+        let mut summary = LimitSummary { cluster, label, lists: Vec::new(), heirs };
         for rule in rules {
             if let Some(http) = &rule.http {
                 summary.add_http_rule(http, ids);

@@ -1,8 +1,5 @@
 //! Edits that change neither a quota nor its key.
 
-use std::net::Ipv4Addr;
-use std::path::Path;
-
 use super::*;
 use crate::node::cluster::start_three_nodes;
 use crate::node::world::is_served;
@@ -15,16 +12,6 @@ const EDITS: [(&str, &str); 3] = [
     ("name: web", "name: public"),
     ("{ match:", "{ name: api, match:"),
 ];
-
-fn cluster_section(host: Ipv4Addr, seed: Ipv4Addr) -> String {
-    format!(
-        "cluster: {{ node_name: '{host}', bind_addr: '{host}:9090', peers: ['{seed}:9090'] }}\n"
-    )
-}
-
-async fn start_in(dir: &Path, host: Ipv4Addr, config: &str) -> TestNode {
-    TestNode::start(host, &format!("{config}state_dir: {}\n", dir.display())).await
-}
 
 async fn edit(node: &TestNode, (from, to): (&str, &str)) {
     let text = std::fs::read_to_string(&node.file).unwrap();

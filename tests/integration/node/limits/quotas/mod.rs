@@ -7,8 +7,10 @@ mod headers;
 mod plans;
 mod restarts;
 mod spellings;
+mod splits;
 
 use std::fmt::Write as _;
+use std::net::{Ipv4Addr, SocketAddr};
 
 use serde_json::Value;
 use tidegate_admin::Client;
@@ -38,8 +40,22 @@ async fn start(rule: &str) -> TestNode {
     TestNode::start(host, &web_rule(host, rule)).await
 }
 
+fn cluster_section(host: Ipv4Addr, seed: Ipv4Addr) -> String {
+    format!(
+        "cluster: {{ node_name: '{host}', bind_addr: '{host}:9090', peers: ['{seed}:9090'] }}\n"
+    )
+}
+
+async fn start_in(dir: &std::path::Path, host: Ipv4Addr, config: &str) -> TestNode {
+    TestNode::start(host, &format!("{config}state_dir: {}\n", dir.display())).await
+}
+
 async fn send(node: &TestNode, target: &str, header: &str) -> String {
-    let mut stream = TcpStream::connect(node.address(8001)).await.unwrap();
+    send_to(node.address(8001), target, header).await
+}
+
+async fn send_to(address: SocketAddr, target: &str, header: &str) -> String {
+    let mut stream = TcpStream::connect(address).await.unwrap();
     let request =
         format!("GET {target} HTTP/1.1\r\nHost: a\r\n{header}\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await.unwrap();

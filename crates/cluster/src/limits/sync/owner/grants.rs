@@ -76,6 +76,10 @@ impl Owner {
             let added = is_new
                 && claim.unacked > 0
                 && self.count_claim(cx, now, &meter, (key, from), &claim);
+            if added {
+                let counts = (claim.total, claim.unacked);
+                cx.tables.mirror_to_transfers(now, (key, from), counts, cx.levels);
+            }
             cx.tables.merge_siblings(now, key, cx.levels);
             if is_new && claim.terms.refunded > 0 {
                 cx.tables.refund(now, key, from, &claim, cx.levels);

@@ -89,10 +89,11 @@ impl Owner {
             cx.levels.lease_sizes(limit).map(|sizes| LeasedKey { key: (limit, key), meter, sizes });
         let table_time = cx.tables.table_time(now);
         let Some(reporter) = cx.tables.reporter(now, source.actor) else { return };
+        let is_mirrored = has_plans || cx.tables.has_open_transfers();
         let Some(table) = cx.tables.get_mut(limit) else { return };
-        // The new tokens also count in the limit's other plans. They must be determined before the
-        // report is merged, because they are no longer new afterward.
-        let fresh = if has_plans { table.keys.unseen_tokens(key, reporter, counter) } else { 0 };
+        // The new tokens also count in the limit's other plans and in its open transfers. They
+        // must be determined before the report is merged, because they are no longer new afterward.
+        let fresh = if is_mirrored { table.keys.unseen_tokens(key, reporter, counter) } else { 0 };
         // A node with a lease reports no level, and needs no updates between announcements.
         let subscribes = source.wants_response && (leased.is_none() || reporter_level.is_some());
         let Some(slot) = table.keys.apply_report(
@@ -113,12 +114,9 @@ impl Owner {
             cx.tables.record_growth((limit, key));
         }
         if fresh > 0 {
-            cx.tables.mirror_to_plans(
-                now,
-                ((limit, key), source.actor),
-                (counter.total, fresh),
-                cx.levels,
-            );
+            let (admitted, counts) = (((limit, key), source.actor), (counter.total, fresh));
+            cx.tables.mirror_to_plans(now, admitted, counts, cx.levels);
+            cx.tables.mirror_to_transfers(now, admitted, counts, cx.levels);
         }
         cx.tables.follow_move(now, (limit, key), cx.levels);
         if leased.is_some() {

@@ -201,10 +201,10 @@ impl Owner {
         }
     }
 
-    /// The reservations of `key` for other nodes than `node`, and in other tiers.
+    /// The reservations of `key` for other nodes than `node`, in other tiers, and in open transfers.
     fn competing_reservations(&self, cx: &Context<'_>, key: LimitedKey, node: Actor) -> Competing {
         let others = self.reservations.of(key).iter().filter(|(holder, _)| *holder != node);
-        let in_tiers = cx.tables.siblings(key).flat_map(|tier| self.reservations.of((tier, key.1)));
+        let in_tiers = related_keys(cx.tables, key).flat_map(|key| self.reservations.of(key));
         let mut sum = Competing::default();
         for (_, reservation) in others.chain(in_tiers) {
             sum.tokens = sum.tokens.saturating_add(reservation.tokens);
@@ -215,12 +215,10 @@ impl Owner {
         sum
     }
 
-    /// The tokens of `key` that are reserved in its limit and in the other tiers.
+    /// The tokens of `key` that are reserved in its limit, in the other tiers, and in open transfers.
     pub(super) fn reserved_in_family(&self, tables: &OwnerTables, key: LimitedKey) -> u32 {
-        let tiers = tables.siblings(key).chain([key.0]);
-        tiers
-            .map(|tier| self.reservations.reserved((tier, key.1), None))
-            .fold(0, u32::saturating_add)
+        let keys = related_keys(tables, key).chain([key]);
+        keys.map(|key| self.reservations.reserved(key, None)).fold(0, u32::saturating_add)
     }
 
     /// Checks that this node may grant tokens of `key`, and returns the tokens reserved on other
@@ -285,6 +283,11 @@ impl Owner {
         let table = cx.tables.get(limit).zip(reporter);
         table.map_or(0, |(table, reporter)| table.keys.prepaid_tokens(key, reporter, total))
     }
+}
+
+/// `key` in the other tables whose admissions count for it.
+fn related_keys(tables: &OwnerTables, key: LimitedKey) -> impl Iterator<Item = LimitedKey> {
+    tables.siblings(key).map(move |tier| (tier, key.1)).chain(tables.transferred_keys(key))
 }
 
 /// Whether a delayed duplicate of `claim` would reserve or refund tokens.

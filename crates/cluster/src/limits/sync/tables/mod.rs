@@ -15,6 +15,7 @@ mod resizes;
 mod seen_usage;
 pub(super) mod spares;
 mod tiers;
+mod transfers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -31,6 +32,7 @@ use self::alignment::Alignment;
 use self::limit_tables::{ForeignLimits, LimitTable};
 use self::moves::Moves;
 use self::tiers::TierKeys;
+use self::transfers::Transfers;
 use crate::limits::LimitedKey;
 use crate::limits::owner_table::{Reporter, TableTime};
 use crate::limits::owners::Owners;
@@ -59,6 +61,7 @@ pub struct OwnerTables {
     former: FormerUsage,
     alignment: Alignment,
     moves: Moves,
+    transfers: Transfers,
     resets: ResetLog,
     tier_keys: TierKeys,
     /// When each tier became one of the plans of its limit.
@@ -93,6 +96,7 @@ impl OwnerTables {
             former: FormerUsage::default(),
             alignment: Alignment::default(),
             moves: Moves::default(),
+            transfers: Transfers::default(),
             resets: ResetLog::default(),
             tier_keys: TierKeys::default(),
             plans_since: BTreeMap::new(),
@@ -185,9 +189,9 @@ impl OwnerTables {
         self.resets.expire(now);
     }
 
-    /// Whether the usage of some keys has yet to follow them to another tier.
+    /// Whether the usage of some keys has yet to follow them to another tier or limit.
     pub(super) fn has_pending_moves(&self) -> bool {
-        !self.moves.is_done()
+        !self.moves.is_done() || self.has_pending_transfers()
     }
 
     pub(super) fn has_forwards(&self) -> bool {

@@ -66,7 +66,7 @@ impl Moves {
     /// Whether the next step may start. The pause begins at the first call after a step, because a
     /// step that is slower than the poll interval would otherwise be repeated after every datagram.
     fn is_step_due(&mut self, now: Instant) -> bool {
-        !self.is_done() && now >= *self.resume_at.get_or_insert(now + MOVE_PAUSE)
+        now >= *self.resume_at.get_or_insert(now + MOVE_PAUSE)
     }
 
     /// Removes and returns the pending moves of `key`, oldest first.
@@ -106,7 +106,7 @@ impl OwnerTables {
 
     /// Takes the next step if it is due. Copying all keys of a large edit in one step would block gossip.
     pub(super) fn continue_moves(&mut self, now: Instant, levels: &dyn LevelSink) {
-        if self.moves.is_step_due(now) {
+        if self.has_pending_moves() && self.moves.is_step_due(now) {
             self.copy_next_moves(now, levels);
         }
     }
@@ -116,10 +116,10 @@ impl OwnerTables {
         self.moves.resume_at = None;
         let mut count = 0;
         while count < MOVE_STEP
-            && let Some(key) = self.moves.next_key()
+            && let Some(key) = self.moves.next_key().or_else(|| self.transfers.next_pending_key())
         {
             // Each tier that knows the key is merged as a sibling, and copied as a source.
-            count += 1 + 2 * self.tier_keys.of(key).count();
+            count += 1 + 2 * self.tier_keys.of(key).count() + self.transfers.pending_copies(key);
             self.finish_moves(now, key, levels);
         }
     }
@@ -127,6 +127,7 @@ impl OwnerTables {
     /// Copies the usage of `key` to its new tier now, if a reload has moved or capped the key and
     /// the copy is still pending. Call this before reading or resetting the key's usage.
     pub(super) fn finish_moves(&mut self, now: Instant, key: KeyHash, levels: &dyn LevelSink) {
+        self.finish_transfers(now, key, levels);
         for (limit, old, copy) in self.moves.capped.remove(&key).unwrap_or_default() {
             self.merge_into_tier(now, (limit, &copy), (limit, old), levels);
         }

@@ -75,7 +75,7 @@ impl OwnerTables {
     /// Merges a `copy` of usage that was counted with the meter `source` into the table of `limit`,
     /// and forwards it to the key's owners. It does nothing if `source` counts over a longer period
     /// than `limit`.
-    fn raise_owned_usage(
+    pub(super) fn raise_owned_usage(
         &mut self,
         now: Instant,
         limit: LimitId,

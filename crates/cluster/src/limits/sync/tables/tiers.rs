@@ -38,7 +38,7 @@ impl TierKeys {
 
 impl OwnerTables {
     /// Merges the usage that `key` has in the other tables of its family into the table of `limit`.
-    /// A family consists of a limit and its override tiers.
+    /// A family consists of a limit and its override tiers. Also applies the open transfers to `limit`.
     pub fn merge_siblings(
         &mut self,
         now: Instant,
@@ -53,14 +53,13 @@ impl OwnerTables {
         siblings.sort_by(|a, b| used(b).total_cmp(&used(a)));
         for sibling in siblings {
             if let Some(copy) = self.copy_for_tier(now, (sibling, key), limit)
-                && let Some(meter) = self
-                    .ensure_table(now, limit, None, levels)
-                    .or_else(|| self.meter(limit, levels))
+                && let Some(meter) = self.own_or_known_table(now, limit, levels)
                 && let Some(copy) = self.new_usage(now, copy, sibling, (limit, &meter))
             {
                 self.merge_copy(now, (limit, &meter), &copy, levels);
             }
         }
+        self.raise_to_sources(now, (limit, key), levels);
     }
 
     /// The other limits in the family of `limit` that may know `key`.
@@ -228,7 +227,8 @@ impl OwnerTables {
                 .base_limits
                 .iter()
                 .chain(catalog.aliases.keys())
-                .chain(&catalog.node_limits);
+                .chain(&catalog.node_limits)
+                .chain(self.transfers.limits());
             let tiers = parents.map(|parent| (parent.part(&name), *parent));
             found.extend(tiers.filter(|(tier, _)| unknown.contains(tier)));
         }

@@ -93,6 +93,7 @@ fn pair_limits<'a>(
         for (limit, counterpart) in limits.iter().zip(counterparts) {
             match counterpart {
                 Some(old) => pairs.push((old, limit, Succession::Continued)),
+                None if new.heirs.contains(&limit.identity.id()) => {}
                 None if previous.is_empty() => added.push(limit),
                 None => pairs.push((previous.remove(0), limit, Succession::Rekeyed)),
             }

@@ -1,0 +1,189 @@
+//! Keeps the transfers of an edit open on all nodes, until no node runs the previous rule.
+//!
+//! ```text
+//! open on all nodes ──▶ activate the edit ──▶ does any node run the old rule? ── no ──▶ end on all nodes
+//!                                                        ▲        │ yes
+//!                                                        └─ poll ─┘
+//! ```
+//!
+//! Every node that knows of a transfer polls, so the transfer persists if the editing node stops.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+use tidegate_base::common::time;
+use tidegate_cluster::CallError;
+use tidegate_limits::usage_layout::UsageTransfer;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use super::UsageIdSync;
+use super::layout::rule_digest;
+use crate::peers::peer_calls::{PeerQuery, parse_envelope};
+use crate::state::Tasks;
+
+/// A transfer ends after this time, because the nodes may have different rules on purpose.
+const MAX_OPEN_TIME: Duration = Duration::from_secs(3600);
+/// The average time between two polls by any nodes.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The time for the last admissions under the old rule to reach their owners.
+const REPORT_DELAY: Duration = Duration::from_millis(100);
+/// A node that has run for this long is not part of a restart of the whole cluster.
+const ESTABLISHED_AFTER: Duration = Duration::from_secs(600);
+/// A query must not exceed 4 KiB.
+const MAX_ITEMS_PER_QUERY: usize = 40;
+
+/// The open transfers, each with the time at which this node learned of it.
+pub(crate) type OpenTransfers = watch::Sender<BTreeMap<UsageTransfer, Instant>>;
+
+/// The response to [`PeerQuery::UsageTransfers`]. The field names are a wire format.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct TransferStatus {
+    /// The digests of the node's rules.
+    rules: BTreeSet<u64>,
+    open: BTreeSet<UsageTransfer>,
+    is_established: bool,
+}
+
+/// The responses of all peers.
+#[derive(Default)]
+struct Survey {
+    peers: Vec<TransferStatus>,
+    has_silent_peer: bool,
+    /// A peer cannot open transfers, so it would select other owners for as long as they are open.
+    has_incapable_peer: bool,
+}
+
+impl UsageIdSync {
+    pub(crate) fn transfer_status(&self) -> TransferStatus {
+        TransferStatus {
+            rules: self.layout().rules.iter().map(rule_digest).collect(),
+            open: self.open_transfers.borrow().keys().copied().collect(),
+            is_established: time::now() >= self.node.phase.started + ESTABLISHED_AFTER,
+        }
+    }
+
+    /// Opens `transfers` on all nodes. Call it before any request counts under their targets.
+    pub(crate) async fn open_everywhere(&self, transfers: &[UsageTransfer]) {
+        if self.node.cluster.is_none() {
+            return;
+        }
+        self.open_here(transfers);
+        for part in transfers.chunks(MAX_ITEMS_PER_QUERY) {
+            self.node.peers.call_peers(None, &PeerQuery::OpenTransfers(part.to_vec())).await;
+        }
+    }
+
+    pub(crate) fn open_here(&self, transfers: &[UsageTransfer]) {
+        self.update(|open| {
+            for transfer in transfers {
+                open.entry(*transfer).or_insert_with(time::now);
+            }
+        });
+    }
+
+    /// Ends the transfers from the `rules` with these digests.
+    pub(crate) fn end_here(&self, rules: &[u64]) {
+        self.update(|open| open.retain(|transfer, _| !rules.contains(&transfer.rule)));
+    }
+
+    /// Opens the transfers of a process that has started with an edited file.
+    pub(crate) async fn open_at_startup(&self, transfers: &[UsageTransfer]) {
+        if transfers.is_empty() {
+            return;
+        }
+        // The cluster may have made the edit while this node was down. Its sources have counted
+        // other requests since then.
+        let (own, peers) = (self.transfer_status(), self.survey().await.peers);
+        let is_complete = peers.iter().any(|peer| peer.is_established && peer.rules == own.rules)
+            && !transfers.iter().any(|transfer| runs(&peers, transfer.rule));
+        if !is_complete {
+            self.open_everywhere(transfers).await;
+            self.review_transfers().await;
+        }
+    }
+
+    /// Ends the transfers whose edit all nodes have, and repeats the others if a peer lacks any.
+    pub(crate) async fn review_transfers(&self) {
+        let open = self.open_transfers.borrow().clone();
+        if open.is_empty() {
+            return;
+        }
+        let Survey { peers: mut nodes, has_silent_peer, has_incapable_peer } = self.survey().await;
+        nodes.push(self.transfer_status());
+        let (mut ended, mut missing) = (BTreeSet::new(), Vec::new());
+        for (transfer, since) in open {
+            let is_needed = runs(&nodes, transfer.rule);
+            if has_incapable_peer
+                || time::now() >= since + MAX_OPEN_TIME
+                || !is_needed && !has_silent_peer
+            {
+                ended.insert(transfer.rule);
+            } else if is_needed && nodes.iter().any(|node| !node.open.contains(&transfer)) {
+                missing.push(transfer);
+            }
+        }
+        self.open_everywhere(&missing).await;
+        if !ended.is_empty() {
+            sleep(REPORT_DELAY).await;
+        }
+        for part in Vec::from_iter(ended).chunks(MAX_ITEMS_PER_QUERY) {
+            self.end_here(part);
+            self.node.peers.call_peers(None, &PeerQuery::EndTransfers(part.to_vec())).await;
+        }
+    }
+
+    /// Reviews the transfers for as long as any is open.
+    pub(crate) fn spawn_reviews(self: &Arc<Self>, tasks: &Tasks) {
+        tasks.spawn("usage transfers", poll(Arc::downgrade(self), self.open_transfers.subscribe()));
+    }
+
+    async fn survey(&self) -> Survey {
+        let mut survey = Survey::default();
+        for response in self.node.peers.call_peers(None, &PeerQuery::UsageTransfers).await {
+            match response.result.map(|bytes| parse_envelope(&bytes)) {
+                Ok(Ok(status)) => survey.peers.push(status),
+                Ok(Err(_)) | Err(CallError::Unsupported | CallError::NotQueried) => {
+                    survey.has_incapable_peer = true;
+                }
+                Err(_) => survey.has_silent_peer = true,
+            }
+        }
+        survey
+    }
+
+    /// `change` must only add transfers, or only remove them.
+    fn update(&self, change: impl FnOnce(&mut BTreeMap<UsageTransfer, Instant>)) {
+        self.open_transfers.send_if_modified(|open| {
+            let count = open.len();
+            change(open);
+            let has_changed = open.len() != count;
+            if has_changed {
+                self.limiters.set_open_transfers(open.keys().copied());
+            }
+            has_changed
+        });
+    }
+}
+
+fn runs(nodes: &[TransferStatus], rule: u64) -> bool {
+    nodes.iter().any(|node| node.rules.contains(&rule))
+}
+
+async fn poll(
+    sync: Weak<UsageIdSync>,
+    mut open: watch::Receiver<BTreeMap<UsageTransfer, Instant>>,
+) {
+    while open.wait_for(|open| !open.is_empty()).await.is_ok() {
+        let Some(peers) = sync.upgrade().map(|sync| sync.node.peers.peer_count()) else { return };
+        // Each poll queries all nodes. The jitter spreads the polls of different nodes.
+        sleep(POLL_INTERVAL.mul_f64(1.0 + 2.0 * peers as f64 * rand::random::<f64>())).await;
+        let Some(sync) = sync.upgrade() else { return };
+        // After an upgrade, the other process is the member.
+        if !sync.node.phase.is_superseded() {
+            sync.review_transfers().await;
+        }
+    }
+}
