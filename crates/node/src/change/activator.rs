@@ -98,7 +98,7 @@ impl PlanActivator {
         plan.share_unchanged_rules(&current);
         let plan = Arc::new(plan);
         let change = PlanChange::new(&current, &plan);
-        self.moved_pools.copy_overrides_of_moved_backends(&change);
+        self.moved_pools.copy_overrides_of_moved_backends(&change, None);
         let running_plan = self.moved_pools.plan_for_build(&change);
         let next =
             build::build_snapshot(&running_plan, &previous, &change.moves(), &self.rule_deps);
@@ -117,8 +117,8 @@ impl PlanActivator {
         listeners.close_removed(&mut pending, &self.workers).await;
         self.config.advertise(&plan);
         self.memory.configure(plan.max_memory);
-        // A command may have arrived during the first health checks.
-        self.moved_pools.copy_overrides_of_moved_backends(&change);
+        // The names have addresses now, and a command may have arrived during the first health checks.
+        self.moved_pools.copy_overrides_of_moved_backends(&change, Some(&next));
         self.moved_pools.copy_splits_at_reload(&change);
         unsafe_settings::log(&plan);
         self.config.set_plan(Arc::clone(&plan));

@@ -104,6 +104,11 @@ impl ResolvedNames {
         found.map(|entry| &entry.name)
     }
 
+    /// Each name in `pool`, with each of its addresses.
+    pub(crate) fn in_pool(&self, pool: &RuleName) -> impl Iterator<Item = (&Endpoint, &Endpoint)> {
+        self.0.get(pool).into_iter().flatten().map(|entry| (&entry.name, &entry.address))
+    }
+
     /// The addresses of `name` in `pool`.
     pub(crate) fn addresses<'a>(
         &'a self,

@@ -48,6 +48,34 @@ async fn new_route_inherits_a_drain_that_covers_all_other_routes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn new_route_inherits_the_drain_of_an_address_that_either_route_resolves() {
+    let site = Site::new().await;
+    let by_name = &format!("backends: ['$a', 'localhost:{}']", site.0[1].address.port())[..];
+    for (first, second) in [(INLINE, by_name), (by_name, INLINE), (by_name, by_name)] {
+        let node = site.start(&[first]).await;
+        site.run(&node, "drain $b", "is drained").await;
+        assert!(site.reload(&node, INLINE, &[first, second]).await);
+        expect_backends(&node, "y", "a").await;
+        site.run(&node, "undrain $b", "back in service").await;
+        expect_backends(&node, "y", "ab").await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn route_that_a_new_node_adds_inherits_a_drain() {
+    let (site, hosts) = (Site::new().await, [unique_host(), unique_host()]);
+    let config = |host, routes| {
+        let keys =
+            format!("node_name: '{host}', bind_addr: '{host}:9090', peers: ['{}:9090']", hosts[0]);
+        site.config(host, INLINE, routes) + &format!("cluster: {{ {keys} }}\n")
+    };
+    let old = TestNode::start(hosts[0], &config(hosts[0], &[INLINE])).await;
+    site.run(&old, "drain $b", "is drained").await;
+    let new = TestNode::start(hosts[1], &config(hosts[1], &[INLINE, INLINE])).await;
+    expect_backends(&new, "y", "a").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn new_route_does_not_inherit_the_drain_of_one_route() {
     let site = Site::new().await;
     let node = site.start(&[INLINE, INLINE]).await;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use tidegate_base::common::{RuleName, time};
+use tidegate_base::common::{Endpoint, RuleName, time};
 use tidegate_config::Plan;
 use tidegate_proxy::upstream::{BackendPlan, PoolPlan};
 
@@ -18,7 +18,12 @@ impl MovedPools {
             self.overrides.with_store(|store| drained_backends(change.old, store, time::now()));
         drained.retain(|_, backends| !backends.is_empty());
         let (old_pools, new_pools) = (pools_by_name(change.old), pools_by_name(change.new));
-        for (pool, backends) in drained {
+        let is_drained_everywhere = |backend: &Endpoint| {
+            let mut listing =
+                old_pools.iter().filter(|(_, pool)| find_backend(pool, backend).is_some());
+            listing.all(|(name, _)| drained.get(name).is_some_and(|all| all.contains(backend)))
+        };
+        for (&pool, backends) in &drained {
             let Some(from) = old_pools.get(pool).copied() else { continue };
             let is_new_name = |backend: &BackendPlan| {
                 backend.address.fixed_address().is_none()
@@ -29,12 +34,15 @@ impl MovedPools {
                 if !to.backends.iter().any(is_new_name) {
                     continue;
                 }
-                for backend in &backends {
-                    // Within its pool, the drain of an address also covers the names that resolve to it.
-                    let is_covered = key == pool && backend.fixed_address().is_some();
-                    if !is_covered
-                        && find_backend(from, backend).is_some()
+                for backend in backends {
+                    // The drain of an address also covers the names that resolve to it.
+                    let is_covered = || {
+                        backend.fixed_address().is_some()
+                            && (key == pool || is_drained_everywhere(backend))
+                    };
+                    if find_backend(from, backend).is_some()
                         && find_backend(to, backend).is_none()
+                        && !is_covered()
                     {
                         warnings.insert(format!(
                             "the drain of {backend} does not cover the new backends of {key}; if \

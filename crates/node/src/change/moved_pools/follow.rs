@@ -6,9 +6,10 @@ use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use tidegate_base::common::{RuleName, time};
+use tidegate_base::common::{NodeName, RuleName, time};
 use tidegate_cluster::MemberView;
 use tidegate_cluster::overrides::Overrides;
+use tidegate_proxy::Snapshot;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
@@ -22,6 +23,7 @@ use crate::change::pool_map::{PlanChange, PoolMap};
 use crate::change::route_table::{RouteTable, is_upstream};
 use crate::change::snapshots::SnapshotPublisher;
 use crate::overrides::pools::PoolOverrides;
+use crate::overrides::resolved_names::resolved_names;
 use crate::peers::peer_calls::{PeerQuery, parse_envelope};
 use crate::services::{Hook, Service, Startup, done};
 use crate::state::{NodeHandles, Tasks};
@@ -130,9 +132,14 @@ impl MovedPools {
         ))
     }
 
-    /// Copies the overrides of the backends that `change` moves.
-    pub(crate) fn copy_overrides_of_moved_backends(&self, change: &PlanChange<'_>) {
-        let copies = self.copies_for(change);
+    /// Copies the overrides of the backends that `change` moves. `next` has the new pools, once they
+    /// have resolved their names.
+    pub(crate) fn copy_overrides_of_moved_backends(
+        &self,
+        change: &PlanChange<'_>,
+        next: Option<&Snapshot>,
+    ) {
+        let copies = self.copies_for(change, next);
         log_conflicts(&copies);
         self.issue_copies(copies);
     }
@@ -140,7 +147,7 @@ impl MovedPools {
     /// The backend overrides as they would be after `change`. The node's overrides do not change.
     pub(crate) fn preview_overrides(&self, change: &PlanChange<'_>) -> Arc<Overrides> {
         let preview = self.overrides.copy_of_backends(time::now());
-        issue_copies_in(&preview, self.copies_for(change));
+        issue_copies_in(&preview, self.copies_for(change, None));
         preview
     }
 
@@ -149,7 +156,7 @@ impl MovedPools {
         self.pool_overrides.choices.inherit_at_startup(&self.node.config.snapshot(), Some(map));
         self.copy_splits_at_startup(map);
         if self.pool_overrides.has_backend_overrides() {
-            self.issue_copies(self.copies_with_new_pools(map));
+            self.issue_copies(self.copies_with_new_pools(map, None));
         }
     }
 
@@ -186,6 +193,9 @@ impl MovedPools {
             return;
         }
         let saved = self.saved_layout();
+        if saved.is_none() && self.pool_overrides.has_backend_overrides() {
+            self.inherit_from_peers().await;
+        }
         // Without a saved layout, the peers' layouts are more reliable than an assumed one.
         // The exception is a cluster whose nodes all start from state from before 0.3.0.
         let may_be_upgraded = self.layout_path().is_some() && !self.has_upstream_overrides();
@@ -195,7 +205,7 @@ impl MovedPools {
             self.copy_splits_at_startup(&map);
             let copies = match is_assumed {
                 true => self.copies_with_renames(&map),
-                false => self.copies_with_new_pools(&map),
+                false => self.copies_with_new_pools(&map, None),
             };
             log_conflicts(&copies);
             self.issue_copies(copies);
@@ -218,27 +228,45 @@ impl MovedPools {
         timeout(INLINE_SYNC_TIMEOUT, sync).await.map(|sync| sync.warnings).unwrap_or_default()
     }
 
-    /// Copies overrides to and from the pools of the peers that run another configuration.
-    async fn sync_moves_with_peers(&self) -> PeerSync {
-        let mut sync = PeerSync { warnings: String::new(), is_complete: true };
+    /// Regards the configuration of a new node as an edit of the peers' configurations.
+    async fn inherit_from_peers(&self) {
+        for (_, table) in self.peer_tables().await {
+            if let Ok(Some(remote)) = table {
+                let map = PoolMap::between(remote, RouteTable::of(&self.node.config.plan()));
+                self.issue_copies(self.copies_with_new_pools(&map, None));
+            }
+        }
+    }
+
+    /// The routes of the peers that run another configuration.
+    async fn peer_tables(&self) -> Vec<(NodeName, Result<Option<RouteTable>, String>)> {
         if !self.has_differing_peer() {
-            return sync;
+            return Vec::new();
         }
         let digest = self.node.config.plan().digest.clone();
         let query = PeerQuery::PoolLayout { unless_digest: digest.clone() };
         let select = |peers: &mut Vec<&MemberView>| keep_one_per_other_config(peers, &digest);
-        let responses = self.node.peers.call_representatives(&query, select).await;
+        let mut tables = Vec::new();
+        for response in self.node.peers.call_representatives(&query, select).await {
+            let body = response.result.map_err(|error| error.to_string());
+            let layout = body.and_then(|body| parse_envelope::<Option<PoolLayout>>(&body));
+            tables.push((response.node, layout.map(|layout| layout.map(PoolLayout::into_table))));
+        }
+        tables
+    }
+
+    /// Copies overrides to and from the pools of the peers that run another configuration.
+    async fn sync_moves_with_peers(&self) -> PeerSync {
+        let mut sync = PeerSync { warnings: String::new(), is_complete: true };
+        let tables = self.peer_tables().await;
+        if tables.is_empty() {
+            return sync;
+        }
         let (local, has_upstream) = (
             RouteTable::of(&self.node.config.plan()),
             self.node.config.plan().rules.iter().any(uses_upstream),
         );
-        for response in responses {
-            let table = match &response.result {
-                Ok(body) => parse_envelope(body)
-                    .map(|layout: Option<PoolLayout>| layout.map(PoolLayout::into_table)),
-                Err(error) => Err(error.to_string()),
-            };
-            let peer = &response.node;
+        for (peer, table) in tables {
             match table {
                 Ok(Some(remote)) => {
                     let inbound = PoolMap::between(remote.clone(), local.clone());
@@ -271,18 +299,21 @@ impl MovedPools {
     }
 
     /// The overrides to copy in a reload or an apply.
-    fn copies_for(&self, change: &PlanChange<'_>) -> Copies {
+    fn copies_for(&self, change: &PlanChange<'_>, next: Option<&Snapshot>) -> Copies {
         if !self.pool_overrides.has_backend_overrides() {
             return Copies::default();
         }
-        self.copies_with_new_pools(change.map())
+        self.copies_with_new_pools(change.map(), next)
     }
 
     /// Like [`Self::copies_with_renames`], for a `map` whose old table is known to be complete.
-    fn copies_with_new_pools(&self, map: &PoolMap) -> Copies {
+    fn copies_with_new_pools(&self, map: &PoolMap, next: Option<&Snapshot>) -> Copies {
+        let (running, next) =
+            (resolved_names(&self.node.config.snapshot()), next.map(resolved_names));
+        let resolved = [&running, next.as_ref().unwrap_or(&running)];
         let mut copies = self.copies_with_renames(map);
         let mut inherited =
-            self.overrides.with_store(|store| inherited_drains(map, store, time::now()));
+            self.overrides.with_store(|store| inherited_drains(map, resolved, store, time::now()));
         let copied: HashSet<_> = copies.overrides.iter().map(|copy| &copy.key).collect();
         inherited.retain(|copy| !copied.contains(&copy.key));
         copies.overrides.append(&mut inherited);

@@ -139,7 +139,7 @@ async fn reload_warns_about_each_new_use_of_an_empty_service() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn reload_warns_if_a_service_replaces_a_drained_backend() {
+async fn address_stays_drained_if_a_service_replaces_it() {
     let (api, backend, host) = (Api::start().await, Backend::echo().await, unique_host());
     api.register(&[backend.address]);
     let config = |keys: &str| api.consul_config(host, "0s").replace(CONSUL, keys);
@@ -148,5 +148,7 @@ async fn reload_warns_if_a_service_replaces_a_drained_backend() {
     let moved = format!("{}upstreams: [{{ name: app, {CONSUL} }}]\n", config("upstream: app"));
     assert_eq!(node.reload(&moved).await, ReloadOutcome::Applied);
     let status: Value = node.get_json("/api/v1/status").await;
-    assert!(status["config"]["warnings"].to_string().contains("the drain of"), "{status}");
+    assert!(!status["config"]["warnings"].to_string().contains("the drain of"), "{status}");
+    expect_output(&node, &format!("undrain {} --upstream app", backend.address), "back in service")
+        .await;
 }
