@@ -172,7 +172,7 @@ fn split_port(host: &str) -> (&str, Option<&str>) {
 
 /// Whether `list` matches every value that `other` matches. An empty list matches all values, so
 /// only another empty list covers it.
-fn covers_list<T: PartialEq>(list: &[T], other: &[T]) -> bool {
+pub(super) fn covers_list<T: PartialEq>(list: &[T], other: &[T]) -> bool {
     list.is_empty() || !other.is_empty() && other.iter().all(|value| list.contains(value))
 }
 

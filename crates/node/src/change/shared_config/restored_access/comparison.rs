@@ -10,6 +10,7 @@ use tidegate_limits::{Access, AuthorizationPlan, NetworkSet};
 use tidegate_net::tls::TlsMode;
 use tidegate_proxy::RuleSpec;
 
+use super::blocks::lifts_block;
 use super::clients::{covers, evades};
 use super::credentials::{admits_more_identities, admits_more_users};
 use super::pairs::{Pair, Target};
@@ -50,7 +51,7 @@ pub(super) fn find_openings<'a>(pairs: &[Pair<'a>]) -> Vec<Opening<'a>> {
     check(
         "would admit a blocked key",
         &["overrides", "overrides_file", "use_limits"],
-        &mut |pair| blocked_keys.lifts_block(pair),
+        &mut |pair| blocked_keys.admits_any(pair),
     );
     check("would admit other users", &["auth", "require_claims"], &mut |pair| {
         let auth = |target: Target<'a>| target.options()?.auth.as_deref();
@@ -66,6 +67,7 @@ pub(super) fn find_openings<'a>(pairs: &[Pair<'a>]) -> Vec<Opening<'a>> {
     check("would serve requests that get a fixed error", &["match", "respond"], &mut |pair| {
         lifts_rejection(pair, keeps_default_rejection)
     });
+    check("would serve blocked requests", &["block"], &mut lifts_block);
     // Only the senders of PROXY headers may connect.
     if let (Some(current), Some(restored)) =
         (&first.current.rule.proxy_from, &first.restored.rule.proxy_from)
@@ -147,7 +149,7 @@ fn selects_clients(target: Target<'_>) -> bool {
 struct BlockedKeys<'a>(HashMap<*const OverridePlan, HashSet<&'a str>>);
 
 impl<'a> BlockedKeys<'a> {
-    fn lifts_block(&mut self, Pair { current, restored }: Pair<'a>) -> bool {
+    fn admits_any(&mut self, Pair { current, restored }: Pair<'a>) -> bool {
         let [current, restored] = [current, restored].map(enforced_overrides);
         for &plan in current.iter().chain(&restored) {
             self.0.entry(ptr::from_ref(plan)).or_insert_with(|| blocked_keys(plan));

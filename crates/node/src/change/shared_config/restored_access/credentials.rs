@@ -10,7 +10,7 @@ use tidegate_proxy::plan::auth_plan::{AuthMethod, AuthPlan};
 use tidegate_proxy::plan::jwt_plan::{ApiKeySource, JwtPlan};
 
 use super::clients::covers;
-use super::pairs::has_all;
+use crate::change::shared_config::request_scope::covers_list;
 
 /// Whether the `restored` authentication admits a client that the `current` one rejects.
 pub(super) fn admits_more_users(current: &AuthPlan, restored: Option<&AuthPlan>) -> bool {
@@ -69,14 +69,15 @@ fn has_more_keys(current: &JwtPlan, restored: &JwtPlan) -> bool {
 
 fn has_more_domains(current: &JwtPlan, restored: &JwtPlan) -> bool {
     let (Some(current), Some(restored)) = (&current.oidc, &restored.oidc) else { return false };
-    let (domains, others) = (&current.email_domains, &restored.email_domains);
-    !domains.is_empty() && (others.is_empty() || !has_all(domains, others))
+    !covers_list(&current.email_domains, &restored.email_domains)
 }
 
 fn requires_fewer_claims(current: &JwtPlan, restored: &JwtPlan) -> bool {
     current.required_claims.iter().any(|required| {
         let mut claims = restored.required_claims.iter();
-        !claims.any(|claim| claim.path == required.path && has_all(&required.any_of, &claim.any_of))
+        !claims.any(|claim| {
+            claim.path == required.path && covers_list(&required.any_of, &claim.any_of)
+        })
     })
 }
 

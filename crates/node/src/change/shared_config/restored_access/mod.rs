@@ -3,6 +3,7 @@
 //! A rollback keeps the current lists and secret variables, so this concerns the values that are
 //! written in the rules themselves.
 
+mod blocks;
 mod clients;
 mod comparison;
 mod credentials;

@@ -5,12 +5,10 @@ use std::sync::LazyLock;
 
 use tidegate_base::common::Endpoint;
 use tidegate_config::Plan;
-use tidegate_http::route::{Condition, ValueTest};
+use tidegate_http::route::{MatchPlan, shared_requests};
 use tidegate_proxy::RuleSpec;
-use tidegate_proxy::plan::http_plan::{HttpOptions, PathMatch, RouteAction, RouteMatch, RoutePlan};
-
-use super::clients::covers;
-use crate::change::shared_config::request_scope::RequestScope;
+use tidegate_proxy::http::match_plans;
+use tidegate_proxy::plan::http_plan::{HttpOptions, RouteAction, RouteMatch, RoutePlan};
 
 static ANY_REQUEST: LazyLock<RouteMatch> = LazyLock::new(RouteMatch::default);
 
@@ -57,7 +55,7 @@ pub(super) fn by_rule<'a>(current: &'a Plan, restored: &'a Plan) -> Vec<Vec<Pair
         successors.sort_unstable();
         successors.dedup();
         for successor in successors {
-            pairs.push(of_rules(&Routes::new(current, index), &Routes::new(restored, successor)));
+            pairs.push(of_rules([(current, index), (restored, successor)]));
         }
     }
     pairs
@@ -108,131 +106,41 @@ impl<'a> Target<'a> {
     }
 }
 
-/// The targets of one rule.
-struct Routes<'a> {
-    targets: Vec<(Target<'a>, RequestScope)>,
-    by_location: HashMap<(&'a [String], &'a [PathMatch]), Vec<Target<'a>>>,
-}
-
-impl<'a> Routes<'a> {
-    fn new(plan: &'a Plan, rule_index: usize) -> Self {
-        let rule = &*plan.rules.specs[rule_index];
-        let target = |route_index| Target { rule, rule_index, route_index };
-        let route_count = rule.http.as_ref().map_or(0, |http| http.routes.len());
-        let mut targets = Vec::from_iter((0..route_count).map(Some).map(target));
-        if !targets.iter().any(|target| target.is_default()) {
-            targets.push(target(None));
-        }
-        let mut routes = Routes { targets: Vec::new(), by_location: HashMap::new() };
-        for target in targets {
-            let matches = target.matches();
-            routes.by_location.entry((&matches.hosts, &matches.paths)).or_default().push(target);
-            let scope = RequestScope { matches: matches.clone(), alpn: Vec::new() };
-            routes.targets.push((target, scope));
-        }
-        routes
-    }
-
-    /// The target with the conditions of `other`, which may accept further values.
-    fn counterpart(&self, other: Target<'a>) -> Option<Target<'a>> {
-        let matches = other.matches();
-        let candidates = self.by_location.get(&(&matches.hosts[..], &matches.paths[..]))?;
-        let equal = candidates.iter().find(|target| target.matches() == matches);
-        let wider = || candidates.iter().find(|target| accepts_more(target.matches(), matches));
-        equal.or_else(wider).copied()
-    }
-
-    /// The targets that may get the requests of a route with this `scope`, which only the rule
-    /// `origin` has.
-    fn fallbacks(&self, scope: &RequestScope, origin: &Routes<'a>) -> Vec<Target<'a>> {
-        let overlaps = |other: &RequestScope| scope.may_precede(other) || other.may_precede(scope);
-        let rivals = Vec::from_iter(self.targets.iter().filter(|(_, other)| overlaps(other)));
-        let mut fallbacks = Vec::new();
-        for (target, fallback) in rivals.iter().filter(|(_, other)| scope.may_precede(other)) {
-            // Such a target gets the common requests in both revisions.
-            let wins_tie = fallback.may_precede(scope)
-                && condition_rank(&fallback.matches) > condition_rank(&scope.matches)
-                && origin.counterpart(*target).is_some();
-            if wins_tie || are_exclusive(&scope.matches, &fallback.matches) {
-                continue;
-            }
-            let scopes = rivals.iter().map(|(_, other)| other);
-            let preceding = Vec::from_iter(scopes.filter(|other| !fallback.may_precede(other)));
-            if scope.may_fall_to(fallback, &preceding) {
-                fallbacks.push(*target);
-            }
-        }
-        fallbacks
-    }
-}
-
-fn of_rules<'a>(current: &Routes<'a>, restored: &Routes<'a>) -> Vec<Pair<'a>> {
-    let mut pairs = Vec::new();
-    for &(target, ref scope) in &current.targets {
-        if let Some(restored) = restored.counterpart(target) {
-            pairs.push(Pair { current: target, restored });
-            continue;
-        }
-        for restored in restored.fallbacks(scope, current) {
-            if !is_withdrawn(target, restored, current.counterpart(restored)) {
-                pairs.push(Pair { current: target, restored });
-            }
-        }
-    }
-    for &(target, ref scope) in &restored.targets {
-        let rivals = current
-            .counterpart(target)
-            .map_or_else(|| current.fallbacks(scope, restored), |counterpart| vec![counterpart]);
-        pairs.extend(rivals.into_iter().map(|current| Pair { current, restored: target }));
-    }
+/// The pairs of the rules with these indexes.
+fn of_rules<'a>(rules: [(&'a Plan, usize); 2]) -> Vec<Pair<'a>> {
+    let [(current, current_plans), (restored, restored_plans)] = rules.map(router_entries);
+    let shared = shared_requests(&current_plans, &restored_plans, |_, _| true).into_iter();
+    let mut pairs = Vec::from_iter(
+        shared.map(|(one, other)| Pair { current: current[one], restored: restored[other] }),
+    );
+    // The current version of each restored target that the rollback does not add.
+    let kept = pairs.iter().filter(|pair| pair.current.matches() == pair.restored.matches());
+    let kept: HashMap<_, _> = kept.map(|pair| (pair.restored.route_index, pair.current)).collect();
+    pairs.retain(|&pair| !is_withdrawn(pair, kept.get(&pair.restored.route_index).copied()));
     pairs
 }
 
-/// Whether the rollback removes `route` together with its backends, as it does with a new site. The
-/// requests then reach the `fallback`, whose current version already serves other clients.
-fn is_withdrawn(route: Target<'_>, fallback: Target<'_>, current: Option<Target<'_>>) -> bool {
-    let backends = route.backends();
-    route.fixed_status().is_none()
-        && current.is_some_and(|current| current.backends().is_disjoint(&backends))
-        && fallback.backends().is_disjoint(&backends)
+/// The entries of a rule's router, and the target of each. The rule's own backends come last.
+fn router_entries((plan, rule_index): (&Plan, usize)) -> (Vec<Target<'_>>, Vec<MatchPlan>) {
+    let rule = &*plan.rules.specs[rule_index];
+    let route_count = rule.http.as_ref().map_or(0, |http| http.routes.len());
+    let matching = rule.http.as_ref().map(|http| http.options.path_matching).unwrap_or_default();
+    let (mut targets, mut plans) = (Vec::new(), Vec::new());
+    for route_index in (0..route_count).map(Some).chain([None]) {
+        let target = Target { rule, rule_index, route_index };
+        plans.extend(match_plans(target.matches(), matching).unwrap_or_default());
+        targets.resize(plans.len(), target);
+    }
+    (targets, plans)
 }
 
-/// Orders the routes with the same host and path. The router prefers the greater rank.
-fn condition_rank(matches: &RouteMatch) -> (bool, usize) {
-    (!matches.methods.is_empty(), matches.headers.len() + matches.conditions.len())
-}
-
-/// Whether the methods or the conditions show that no request matches both routes.
-fn are_exclusive(one: &RouteMatch, other: &RouteMatch) -> bool {
-    let have_methods = !one.methods.is_empty() && !other.methods.is_empty();
-    let conflicts = |own: &Condition| other.conditions.iter().any(|test| own.conflicts_with(test));
-    have_methods && !one.methods.iter().any(|method| other.methods.contains(method))
-        || one.conditions.iter().any(conflicts)
-}
-
-/// Whether `wide` has the conditions of `narrow`, each with at least its values.
-fn accepts_more(wide: &RouteMatch, narrow: &RouteMatch) -> bool {
-    let has_header = |(name, values): &(String, Vec<String>)| {
-        wide.headers.iter().any(|(other, accepted)| other == name && has_all(accepted, values))
-    };
-    let has_condition =
-        |narrow: &Condition| wide.conditions.iter().any(|wide| is_wider(wide, narrow));
-    wide.methods == narrow.methods
-        && wide.headers.len() == narrow.headers.len()
-        && wide.conditions.len() == narrow.conditions.len()
-        && narrow.headers.iter().all(has_header)
-        && narrow.conditions.iter().all(has_condition)
-}
-
-fn is_wider(wide: &Condition, narrow: &Condition) -> bool {
-    (wide.subject, &wide.name) == (narrow.subject, &narrow.name)
-        && match (&wide.test, &narrow.test) {
-            (ValueTest::OneOf(accepted), ValueTest::OneOf(values)) => has_all(accepted, values),
-            (ValueTest::Within(networks), ValueTest::Within(others)) => covers(networks, others),
-            (test, other) => test == other,
-        }
-}
-
-pub(super) fn has_all(list: &[String], values: &[String]) -> bool {
-    values.iter().all(|value| list.contains(value))
+/// Whether the rollback removes the current route together with its backends, as it does with a new
+/// site. The requests then reach a target that serves other clients already, as `fallback`.
+fn is_withdrawn(Pair { current, restored }: Pair<'_>, fallback: Option<Target<'_>>) -> bool {
+    let Some(fallback) = fallback else { return false };
+    let is_apart = |other: Target<'_>| other.backends().is_disjoint(&current.backends());
+    current.route_index != fallback.route_index
+        && current.fixed_status().is_none()
+        && is_apart(fallback)
+        && is_apart(restored)
 }

@@ -49,6 +49,7 @@ fn rollback_to_wider_access_is_rejected_and_its_reverse_is_not() {
     let gated = |matches| route(matches, "respond: 200") + "#closed";
     let denied = |clients| route(&format!("client: [{clients}]"), "respond: 403");
     let claims = |values| format!("{JWT}, require_claims: {{ sub: [{values}] }}");
+    let block = |entry| format!("block: [{{ {entry} }}]");
     let nested =
         |settings| route("host: a", &format!("respond: 200, {}", route("path: /b", settings)));
     for (narrow, wide, expected) in [
@@ -70,6 +71,14 @@ fn rollback_to_wider_access_is_rejected_and_its_reverse_is_not() {
         (BASIC.into(), format!("{BASIC}, {}", admin("auth: { enabled: false }")), "users"),
         (claims("a"), claims("a, b"), "users"),
         (route("path: /a", "respond: 403"), String::new(), "fixed error"),
+        (block("match: { path: /a }"), String::new(), "blocked requests"),
+        (block("match: { path: [/a, /b] }"), block("match: { path: /a }"), "blocked requests"),
+        (
+            block("unless: { client: 192.0.2.1 }"),
+            block("unless: { client: 192.0.2.0/24 }"),
+            "blocked requests",
+        ),
+        (admin(&block("match: { method: PUT }")), admin(""), "blocked requests"),
         (denied("192.0.2.1, 192.0.2.2"), denied("192.0.2.1"), "fixed error"),
         (
             "routes: [{ respond: 403 }]#closed".into(),
