@@ -6,6 +6,11 @@ use serde_json::{Value, json};
 use crate::output::Translation;
 use crate::{aliases, yaml};
 
+const EVERYONE: [&str; 2] = ["0.0.0.0/0", "::/0"];
+/// The same addresses as specific networks. Unlike [`EVERYONE`], they are also an exception to a route
+/// that blocks requests by a header, a parameter or a client.
+const EVERY_NETWORK: [&str; 3] = ["0.0.0.0/1", "128.0.0.0/1", "::/0"];
+
 impl Translation {
     /// Writes each of the `fields` that is a route's missing `auth` or `access`, such as
     /// `rules[0].routes[1].auth`, with a value that changes nothing. A route whose `strip_prefix` or
@@ -27,7 +32,11 @@ fn state_exception(document: &mut Value, field: &str) -> Option<()> {
     }
     let (path, key) = field.rsplit_once('.').filter(|(path, _)| path.contains(".routes["))?;
     let (mut level, mut inherited_auth) = (document, json!({ "enabled": false }));
+    let mut inherited_access = Value::Null;
     for step in path.split('.') {
+        if !level["access"]["allow"].is_null() {
+            inherited_access = level["access"].clone();
+        }
         if !level["auth"].is_null() {
             inherited_auth = level["auth"].clone();
         }
@@ -41,10 +50,17 @@ fn state_exception(document: &mut Value, field: &str) -> Option<()> {
     match key {
         // A route's `auth` replaces the inherited one, whereas access lists add up.
         "auth" if level[key].is_null() => level[key] = inherited_auth,
+        // A wider list would look like an attempt to lift the inherited one.
+        "access" if level[key].is_null() && !inherited_access.is_null() => {
+            level[key] = inherited_access
+        }
+        "access" if level[key]["allow"] == json!(EVERYONE) => {
+            level[key]["allow"] = json!(EVERY_NETWORK)
+        }
         "access" if level[key]["allow"].is_null() => {
             // The route's deny list still applies, and a network must not be in both lists.
             let denied = level[key]["deny"].as_array().cloned().unwrap_or_default();
-            let everyone = ["0.0.0.0/0", "::/0"].map(Value::from).into_iter();
+            let everyone = EVERYONE.map(Value::from).into_iter();
             level[key]["allow"] = everyone.filter(|network| !denied.contains(network)).collect();
         }
         _ => return None,
@@ -72,11 +88,26 @@ mod tests {
         let mut document = json!({ "rules": [{ "routes": [route] }] });
         let field = "rules[0].routes[0].access";
         assert!(state_exception(&mut document, field).is_some());
-        assert!(state_exception(&mut document, field).is_none());
         assert_eq!(
             document["rules"][0]["routes"][0]["access"],
             json!({ "deny": ["192.0.2.1/32"], "allow": ["0.0.0.0/0", "::/0"] })
         );
+        // A second error means that the list of everyone is no exception.
+        assert!(state_exception(&mut document, field).is_some());
+        assert!(state_exception(&mut document, field).is_none());
+        assert_eq!(
+            document["rules"][0]["routes"][0]["access"],
+            json!({ "deny": ["192.0.2.1/32"], "allow": EVERY_NETWORK })
+        );
+    }
+
+    #[test]
+    fn exception_repeats_an_inherited_allow_list() {
+        let access = json!({ "allow": ["192.0.2.0/24"] });
+        let site = json!({ "access": access, "routes": [{}] });
+        let mut document = json!({ "rules": [{ "routes": [site] }] });
+        assert!(state_exception(&mut document, "rules[0].routes[0].routes[0].access").is_some());
+        assert_eq!(document["rules"][0]["routes"][0]["routes"][0]["access"], access);
     }
 
     #[test]
