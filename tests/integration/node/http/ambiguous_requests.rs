@@ -44,7 +44,7 @@ impl Site {
     }
 
     /// Sends `request`, which is a method and a target, followed by headers after `|`.
-    async fn send(&self, client: u8, request: &str) -> String {
+    pub(super) async fn send(&self, client: u8, request: &str) -> String {
         let lines = Vec::from_iter(request.split('|'));
         send(&self.node, client, lines[0], &lines[1..]).await
     }

@@ -167,6 +167,26 @@ async fn public_target_of_a_protected_rewrite_stays_open() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn index_page_of_a_protected_application_is_as_public_as_its_directory() {
+    for (page, other_route, status) in [
+        ("/index.html", "", 200),
+        ("/index.html", "{ match: { host: localhost, path_regex: html }, APP }", 200),
+        ("/app/index.html", "{ match: { path_prefix: /app }, APP }", 200),
+        ("/shop/index.html", "", 200),
+        ("/index.html", "{ match: { path: / }, PRIVATE, APP }", 400),
+        ("/private/index.html", "", 400),
+        ("/report.html", "", 400),
+    ] {
+        let site = Site::start(&format!(
+            "APP, routes: [{{ match: {{ path: /shop/orders }}, rewrite: {page}, PRIVATE, APP }}, {other_route}]"
+        ))
+        .await;
+        site.assert_statuses(2, &[(&format!("GET {page}"), status), ("GET /shop/orders", 403)])
+            .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn route_publishes_the_protected_paths_that_it_names() {
     let site = Site::start(
         "routes: [{ name: rest, PRIVATE, APP }, \
