@@ -139,7 +139,10 @@ async fn name_keeps_its_certificate_until_it_has_an_on_demand_one() {
     let (ca, host) = (TestCa::new(), unique_host());
     let [old, issued] = [(); 2].map(|()| ca.issue(&["a.test"]));
     let server = TestNode::start(host, &format!("state_dir: state\n{}", rule(host, &[&old]))).await;
-    let on_demand = acme_rule(host, &format!("on_demand: {{ ask: 'http://{host}:14001/' }}"));
+    let on_demand = acme_rule(
+        host,
+        &format!("domains: [b.test], on_demand: {{ ask: 'http://{host}:14001/' }}"),
+    );
     assert_eq!(
         server.reload(&format!("state_dir: state\n{on_demand}")).await,
         ReloadOutcome::Applied
