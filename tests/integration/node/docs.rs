@@ -38,6 +38,7 @@ async fn docs_list_every_metric_status_field_and_reason() {
          - {{ name: tls, listen: \"{host}:8002\", protocol: http, http3: true, backends: [\"{to}\"], tls: {{ cert: \"{}\", key: \"{}\" }} }}\n  \
          - {{ name: http, listen: \"{host}:8003\", protocol: http, backends: [\"{to}\"], backend_connection_limit: 9, circuit_breaker: {{}}, cache: true, mirror: {{ backends: [\"{to}\"] }}, \
          rate_limit: {{ limit: 9, window: 1s, charge: {{ header: X-Cost, reserve: 1 }} }}, \
+         block: [{{ match: {{ path: /hidden }} }}], \
          routes: [{{ match: {{ path: /closed }}, respond: 503 }}, {{ name: a, match: {{ path: /a }}, groups: [{{ weight: 9, backends: [\"{to}\"] }}, {{ weight: 1, upstream: app }}] }}] }}\n\
          \x20 - {{ name: acme, listen: \"{host}:8004\", backends: [\"{to}\"], tls: {{ acme: {{ domains: [a.test], directory: \"https://{host}:1/dir\", on_demand: {{ ask: \"http://{to}\" }} }} }} }}\n\
          \x20 - {{ name: jwt, listen: \"{host}:8009\", protocol: http, backends: [\"{to}\"], auth: {{ jwt: {{ issuer: \"http://{to}\", audience: api }}, oidc: {{ issuer: \"http://{to}\", client_id: a, allow: all }} }} }}\n\

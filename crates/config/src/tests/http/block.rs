@@ -21,7 +21,7 @@ routes: [{ name: shop, match: { host: shop.test }, respond: 200, block: { unless
 #[test]
 fn entry_that_cannot_work_is_an_error() {
     for (entries, expected) in [
-        ("[{ status: 404 }]", "block[0].match: is missing"),
+        ("[{ status: 404 }]", "block[0]: has no condition"),
         ("[{ match: {} }]", "block[0].match: "),
         ("[{ match: { path: /a }, unless: }]", "block[0].unless: "),
         ("[{ match: { path: /a }, status: 200 }]", "block[0].status: "),

@@ -64,6 +64,9 @@ fn list(
         if !diagnostics.positions.has(&field) {
             field.clone_from(&list_field);
         }
+        let (message, hint) =
+            ("has no condition, so it would reject every request", "add `match:`");
+        diagnostics.error_unless_set(&field, &["match", "unless"], message, hint);
         let name = entry.name.clone().unwrap_or_else(|| format!("block[{index}]"));
         if !names.insert(name.clone()) {
             let message = format!("{} is already the name of another entry", quote(&name));
