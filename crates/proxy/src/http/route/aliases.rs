@@ -8,13 +8,10 @@ use tidegate_http::route::PathPattern;
 
 use super::blocked_paths::{blocked_paths, blocked_samples};
 use super::index_pages::{publishes_directory, unprotected_directory};
-use super::rewrite_targets::{RewriteTargets, has_fixed_start, target_pattern};
+use super::rewrite_targets::{ARBITRARY_PAGE, RewriteTargets, has_fixed_start, target_pattern};
 use super::{PrefixRewrite, Protections, Route};
 use crate::http::rule::plan_error::HttpPlanError;
 use crate::plan::http_plan::{HttpPlan, PathMatch, RoutePlan};
-
-/// A path segment that no route names.
-pub(super) const ARBITRARY_PAGE: &str = "anypage";
 
 /// How a route's backend paths relate to those of the other routes of its rule.
 #[derive(Default)]

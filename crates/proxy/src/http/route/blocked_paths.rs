@@ -3,7 +3,7 @@
 
 use tidegate_http::route::PathPattern;
 
-use super::aliases::ARBITRARY_PAGE;
+use super::rewrite_targets::ARBITRARY_PAGE;
 use crate::http::rule::matches::path_pattern;
 use crate::plan::http_plan::{HttpPlan, PathMatch, RouteMatch, RoutePlan};
 

@@ -15,6 +15,8 @@ use crate::http::rule::matches::{match_plans, path_pattern};
 use crate::http::rule::plan_error::HttpPlanError;
 use crate::plan::http_plan::{PathMatch, RouteMatch, RoutePlan};
 
+/// A path segment that no route names.
+pub(super) const ARBITRARY_PAGE: &str = "anypage";
 /// Replaces a capture group whose own expression cannot be reused.
 const ANY_TEXT: &str = "(?s:.*)";
 
