@@ -12,7 +12,7 @@ fn unsafe_settings(count: usize, common_start: &str) -> String {
             ["", office][n % 2]
         )
     }));
-    routes.push("name: export, match: { path_regex: '/export$' }".to_owned());
+    routes.insert(count * 3 / 4, "name: export, match: { path_regex: '/export$' }".to_owned());
     routes.push(format!("name: payroll, match: {{ path_prefix: /payroll }}, {office}"));
     let routes = routes.iter().map(|route| format!("  - {{ upstream: app, {route} }}\n"));
     let rule = http_rule(&format!("routes:\n{}", String::from_iter(routes)));
@@ -21,13 +21,14 @@ fn unsafe_settings(count: usize, common_start: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn bypass_after_hundreds_of_expressions_is_found() {
-    let errors = unsafe_settings(210, "/api/v[0-9]+/organizations/[^/]+/projects/[^/]+");
+    let errors = unsafe_settings(300, "/api/v[0-9]+/organizations/[^/]+/projects/[^/]+");
     assert!(errors.lines().count() == 1 && errors.contains("`/payroll/export`"), "{errors}");
 }
 
 #[test]
-#[ignore = "slow without optimization"]
+#[ignore = "release: the search takes 100 million steps"]
 fn rule_that_is_too_large_to_search_is_an_error() {
     let errors = unsafe_settings(990, "/[a-z]{600}");
     assert!(errors.contains("exceeds the limit of 100 million steps"), "{errors}");
