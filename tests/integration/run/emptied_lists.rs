@@ -32,6 +32,7 @@ rules:
     fs::write(&list, "127.0.0.1\n").unwrap();
     configure("denied");
     let node = Node::start(&file, 1024);
+    assert!(becomes_true(TIMEOUT, || TcpStream::connect(("127.0.0.1", web)).is_ok()));
     assert!(responds_with("denied"));
 
     fs::write(&list, "").unwrap();

@@ -11,6 +11,7 @@ pub mod discovery_token;
 mod emptied;
 mod expiry;
 mod jwt_keys;
+pub(crate) mod kinds;
 mod lockouts;
 mod material;
 mod network_file;

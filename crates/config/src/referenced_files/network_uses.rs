@@ -11,6 +11,9 @@ use tidegate_limits::{Access, NetworkList, NetworkSet};
 use tidegate_proxy::plan::http_plan::{HttpPlan, RouteMatch};
 
 use self::Effect::{Grants, MayRestrict};
+use super::material::Material;
+use crate::plan::Plan;
+use crate::plan::digest::with_files;
 use crate::plan::rule_set::RuleSet;
 
 /// What a setting does to the clients that it lists.
@@ -22,9 +25,17 @@ enum Effect {
     MayRestrict,
 }
 
-/// Puts `new` in the place of the list `old` throughout `rules`.
-pub(super) fn replace_list(rules: &mut RuleSet, old: &NetworkList, new: &Arc<NetworkList>) {
-    visit_rules(rules, |set, _| set.replace_list(old, new));
+/// Visits the network lists, and passes each changed list on to the settings that name it.
+pub(super) fn update_networks(plan: &mut Plan, mut visit: impl FnMut(Material<'_>)) {
+    for (index, old) in plan.rules.network_files.clone().into_iter().enumerate() {
+        let mut list = Arc::clone(&old);
+        visit(Material::Networks(&mut list));
+        if list != old {
+            visit_rules(&mut plan.rules, |set, _| set.replace_list(&old, &list));
+            plan.rules.network_files[index] = list;
+            plan.digest = with_files(plan);
+        }
+    }
 }
 
 /// Whether a client may gain access by leaving the file of `list`.

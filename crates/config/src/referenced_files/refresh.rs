@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
 use tidegate_base::common::file::FileExpiry;
@@ -10,9 +9,11 @@ use tidegate_base::common::time;
 use tidegate_net::tls::MaterialError;
 
 use super::expiry::GRACE;
+use super::kinds::{FileError, FileKind, kind_of};
 use super::material::{Material, update_material};
+use super::network_uses::update_networks;
 use super::saved_copies::Originals;
-use super::{FileCache, emptied, file_error, network_uses, reload};
+use super::{FileCache, emptied, file_error, reload};
 use crate::plan::Plan;
 use crate::plan::digest::with_files;
 use crate::watch::fingerprints::FileFingerprints;
@@ -20,30 +21,6 @@ use crate::watch::writes::WriteMonitor;
 
 const ALL_KINDS: [FileKind; 4] =
     [FileKind::Credentials, FileKind::Overrides, FileKind::Networks, FileKind::GeoIp];
-
-/// A group of referenced files whose changes and errors are reported together.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FileKind {
-    /// TLS files, users, keys, admin tokens and error pages. They are not part of the digest.
-    Credentials,
-    /// The `overrides_file` of a rate limit.
-    Overrides,
-    /// The files of `networks:`.
-    Networks,
-    /// The databases of `geoip:`. They are not part of the digest.
-    GeoIp,
-}
-
-/// A file whose previous content stays in use.
-#[derive(Debug, PartialEq)]
-pub struct FileError {
-    /// The group of the file.
-    pub kind: FileKind,
-    /// The cause, which names the file.
-    pub error: MaterialError,
-    /// Whether the file is valid, but has been emptied in place.
-    pub is_emptied: bool,
-}
 
 /// The result of [`Plan::refresh_files`].
 pub struct Refresh {
@@ -164,25 +141,4 @@ fn reload_kind(
         }
     }
     errors
-}
-
-pub(super) fn kind_of(material: &Material<'_>) -> FileKind {
-    match material {
-        Material::Overrides(_) => FileKind::Overrides,
-        Material::Networks(_) => FileKind::Networks,
-        _ => FileKind::Credentials,
-    }
-}
-
-/// Visits the network lists, and passes each changed list on to the settings that name it.
-pub(super) fn update_networks(plan: &mut Plan, mut visit: impl FnMut(Material<'_>)) {
-    for (index, old) in plan.rules.network_files.clone().into_iter().enumerate() {
-        let mut list = Arc::clone(&old);
-        visit(Material::Networks(&mut list));
-        if list != old {
-            network_uses::replace_list(&mut plan.rules, &old, &list);
-            plan.rules.network_files[index] = list;
-            plan.digest = with_files(plan);
-        }
-    }
 }

@@ -16,10 +16,11 @@ use tidegate_proxy::plan::auth_plan::UserFile;
 use tidegate_proxy::plan::jwt_plan::ApiKeyFile;
 
 use super::expiry::{GRACE, expire};
+use super::kinds::{FileError, kind_of};
 use super::material::{Material, read_material, update_material};
-use super::refresh::{FileError, kind_of, update_networks};
+use super::network_uses::{may_restrict, update_networks};
 use super::saved_copies::Originals;
-use super::{file_error, network_uses, user_file};
+use super::{file_error, user_file};
 use crate::error::Problem;
 use crate::plan::Plan;
 use crate::plan::digest::with_files;
@@ -88,7 +89,7 @@ fn find_emptied(plan: &Plan, files: &BTreeSet<PathBuf>) -> BTreeSet<PathBuf> {
             }
             Material::Overrides(list) => list.from_file.is_empty(),
             Material::Networks(list) => {
-                list.networks().next().is_none() && network_uses::may_restrict(&plan.rules, list)
+                list.networks().next().is_none() && may_restrict(&plan.rules, list)
             }
             _ => false,
         };

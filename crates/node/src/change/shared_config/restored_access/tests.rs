@@ -100,7 +100,7 @@ fn ordinary_rollbacks_are_accepted() {
     let rest = |routes: String| routes.replace("}]", "}, { respond: 403 }]#closed");
     for (current, restored) in [
         (site(BASIC), String::new()),
-        ("#closed".to_owned(), site("") + "#closed"),
+        (route("host: b", "respond: 200") + "#closed", site("") + "#closed"),
         ("routes: [{ respond: 403 }]#closed".into(), rest(site(""))),
         ("routes: [{ respond: 503 }]#closed".into(), String::new()),
         (format!("{ALLOW_1}, {}#closed", site("")), site(ALLOW_1) + "#closed"),
