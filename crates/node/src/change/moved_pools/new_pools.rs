@@ -44,9 +44,7 @@ pub(super) fn inherited_drains(
     let by_address = drains_by_address(&old, store);
     let drained_everywhere =
         |address: &String| by_address.get(address).filter(|drains| drains.serving_in.is_empty());
-    // The pool that replaces a drained one takes over its requests.
-    let drained_pools = by_address.values().flat_map(|drains| &drains.drained_in);
-    let mut pools: BTreeSet<_> = drained_pools.flat_map(|pool| map.replaced_by(pool)).collect();
+    let mut pools = BTreeSet::new();
     for route in &map.new.routes {
         // A route with only drained backends is meant to reach them, for example to test them.
         let mut active = route.active_pools().into_iter();
@@ -56,15 +54,25 @@ pub(super) fn inherited_drains(
             pools.extend(&route.pools);
         }
     }
-    let mut copies = Vec::new();
+    let mut gained = BTreeMap::new();
     for pool in pools {
-        for (address, fingerprint) in new.backends(pool) {
-            if let Some(drains) = drained_everywhere(&address)
-                && !drains.drained_in.contains(pool)
-                && !was_added(store, drains.target(pool), now)
-            {
-                copies.push(drains.copy(pool, value_for(drains.newest, fingerprint)));
-            }
+        let backends = new.backends(pool).into_iter();
+        gained.extend(backends.map(|(address, fingerprint)| ((pool, address), fingerprint)));
+    }
+    // The pool that replaces a drained one takes over its requests, whatever its names resolve to.
+    for (address, drains) in &by_address {
+        for pool in drains.drained_in.iter().flat_map(|pool| map.replaced_by(pool)) {
+            let fingerprint = new.fingerprint(pool, drains.backend);
+            gained.extend(fingerprint.map(|fingerprint| ((pool, address.clone()), fingerprint)));
+        }
+    }
+    let mut copies = Vec::new();
+    for ((pool, address), fingerprint) in gained {
+        if let Some(drains) = drained_everywhere(&address)
+            && !drains.drained_in.contains(pool)
+            && !was_added(store, drains.target(pool), now)
+        {
+            copies.push(drains.copy(pool, value_for(drains.newest, fingerprint)));
         }
     }
     // Without the last pool that it serves, a backend is drained everywhere. A lifted drain lets that
@@ -115,8 +123,8 @@ impl<'a> Reach<'a> {
         })
     }
 
-    /// The fingerprint of `backend` in `pool`, or `None` if the pool cannot reach it. The names of a
-    /// pool that no longer runs can have had any address.
+    /// The fingerprint of `backend` in `pool`, or `None` if the pool cannot reach it. A name can
+    /// have any address.
     fn fingerprint(&self, pool: &RuleName, backend: &Endpoint) -> Option<u64> {
         let listed = self.table.backends(pool);
         let is_name = |text: &String| {
