@@ -129,11 +129,15 @@ impl Limiter {
         }
         let burst = self.meter_since(now).burst();
         let source = Meter::new(saved.algorithm, 0);
+        // As a 32-bit level, the usage of a large quota would lose its last digits. A level would
+        // also be added to the unreported admissions of a limiter that is already in use.
+        let fits_a_level = self.accounting == Accounting::default()
+            && burst <= MAX_EXACT_LEVEL
+            && self.counts().admitted == 0;
         for (key, used) in buckets {
-            if self.accounting == Accounting::default() && burst <= MAX_EXACT_LEVEL {
+            if fits_a_level {
                 self.apply_low_level(now, *key, (burst - used) as f32);
             } else {
-                // As a 32-bit level, the usage of a large quota would lose its last digits.
                 self.raise_usage(now, *key, self.spec.meter.carry_over(&source, *used));
             }
         }

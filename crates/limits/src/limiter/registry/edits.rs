@@ -2,9 +2,11 @@
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use super::LimiterRegistry;
+use crate::cluster_api::UsageSource as _;
 use crate::limiter::Limiter;
 use crate::limiter::reload::transfers::{Heirs, usage_of};
 use crate::usage_layout::UsageTransfer;
@@ -29,7 +31,12 @@ impl LimiterRegistry {
         // A limit can both give and take requests, so all sources are read before any copy.
         let sources = old.iter().filter(|limiter| heirs.has_source(limiter.family()));
         let inherited = usage_of(sources.map(Arc::as_ref), now);
+        let admissions = self.admissions();
         self.replace(limiters);
+        // The usage is saved only if this sum changes, and a removed limit must not undo a change.
+        let offset =
+            admissions.saturating_sub(self.admissions()) + u64::from(!inherited.is_empty());
+        self.edit_offset.fetch_add(offset, Ordering::Relaxed);
 
         let mut initial = self.initial.lock();
         let new = self.all_limiters.lock().clone();

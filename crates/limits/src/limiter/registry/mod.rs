@@ -6,7 +6,7 @@ mod usage_ids;
 
 use std::collections::{HashMap, HashSet};
 use std::fmt;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::Waker;
 use std::time::{Duration, Instant};
@@ -58,6 +58,8 @@ pub struct LimiterRegistry {
     exact: Arc<ExactChannel>,
     /// Selects the limiter that the next drain starts with.
     drain_rotation: AtomicUsize,
+    /// Added to the admissions, so that their sum grows with each edit that changes the usage.
+    edit_offset: AtomicU64,
     initial: Mutex<InitialState>,
     urgent: Arc<UrgentLimits>,
     owner_client: OnceLock<Arc<dyn OwnerClient>>,
@@ -120,6 +122,7 @@ impl LimiterRegistry {
             open_transfers: Mutex::default(),
             exact: Arc::default(),
             drain_rotation: AtomicUsize::new(0),
+            edit_offset: AtomicU64::new(0),
             initial: Mutex::new(InitialState {
                 total_floor: 0,
                 cluster_size: ClusterSize::ALONE,
@@ -404,7 +407,7 @@ impl UsageSource for LimiterRegistry {
             .map(|limiter| {
                 limiter.counts().admitted + limiter.state.charges.load(Ordering::Relaxed)
             })
-            .fold(0, u64::wrapping_add)
+            .fold(self.edit_offset.load(Ordering::Relaxed), u64::wrapping_add)
     }
 
     fn save_buckets(&self, now: Instant, save: &mut dyn FnMut(SavedBuckets)) {

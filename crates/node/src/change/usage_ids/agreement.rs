@@ -9,7 +9,8 @@ use tidegate_limits::usage_ids::{ListId, ListTraits, Salt, UsageIds};
 use tidegate_limits::usage_layout::UsageLayout;
 
 use super::comparison::Comparison;
-use super::pairing::{NamedList, find_predecessors};
+use super::lists::NamedList;
+use super::pairing::find_predecessors;
 use super::transfers::{UsageChange, follow_requests};
 
 /// Maximum number of lists in a response, which must not exceed 1 MiB. A list takes up to 200 bytes.

@@ -9,7 +9,7 @@ use tidegate_limits::usage_ids::ListId;
 use tidegate_limits::usage_layout::{CountingLimit, RuleLayout};
 
 use super::layout::router_entries;
-use super::pairing::NamedList;
+use super::lists::NamedList;
 
 /// Two versions of a node's rules.
 pub(super) struct Comparison<'a> {

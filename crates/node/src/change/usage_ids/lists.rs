@@ -15,6 +15,9 @@ use tidegate_proxy::upstream::PoolPlan;
 
 use crate::change::route_id::request_hash;
 
+/// The configured ID and the traits of a list.
+pub(super) type NamedList = (LimitId, ListTraits);
+
 /// The limits of one rule, route or shared limit.
 pub(super) struct List<'a> {
     pub(super) configured: LimitId,

@@ -11,9 +11,7 @@ use tidegate_limits::usage_ids::{ListId, ListTraits};
 use tidegate_limits::usage_layout::RuleLayout;
 
 use super::comparison::Comparison;
-
-/// The configured ID and the traits of a list.
-pub(super) type NamedList = (LimitId, ListTraits);
+use super::lists::NamedList;
 
 /// Returns the list in `old` that each `new` list continues. There is no `comparison` if the requests
 /// of the old lists are unknown, as they are in the state of 0.8.0.

@@ -35,9 +35,6 @@ const ESTABLISHED_AFTER: Duration = Duration::from_secs(600);
 /// A query must not exceed 4 KiB.
 const MAX_ITEMS_PER_QUERY: usize = 40;
 
-/// The open transfers, each with the time at which this node learned of it.
-pub(crate) type OpenTransfers = watch::Sender<BTreeMap<UsageTransfer, Instant>>;
-
 /// The response to [`PeerQuery::UsageTransfers`]. The field names are a wire format.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct TransferStatus {

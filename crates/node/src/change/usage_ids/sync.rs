@@ -1,18 +1,18 @@
 //! Compares the node's IDs with those of its peers, and rebuilds its limiters if it adopts others.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tidegate_base::common::time;
 use tidegate_cluster::{CallError, Cluster, MemberView};
 use tidegate_limits::usage_layout::{UsageLayout, UsageTransfer};
 use tidegate_limits::{LevelSink as _, LimiterRegistry};
+use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::agreement::{self, PeerIds};
 use super::former_rules;
-use super::rollout::OpenTransfers;
 use crate::change::snapshots::SnapshotPublisher;
 use crate::peers::exchange::{Exchange, Outcome, Topic};
 use crate::peers::peer_calls::{PeerQuery, parse_envelope};
@@ -31,7 +31,8 @@ pub(crate) struct UsageIdSync {
     pub(crate) node: Arc<NodeHandles>,
     pub(crate) limiters: Arc<LimiterRegistry>,
     pub(crate) snapshots: Arc<SnapshotPublisher>,
-    pub(crate) open_transfers: OpenTransfers,
+    /// Each open transfer, with the time at which this node learned of it.
+    pub(crate) open_transfers: watch::Sender<BTreeMap<UsageTransfer, Instant>>,
 }
 
 impl UsageIdSync {

@@ -54,6 +54,9 @@ impl Owner {
         let on_peers = needs_decision
             .then(|| self.prepare_to_grant(cx, now, key, claim.force, same_view))
             .flatten();
+        if on_peers.is_some() {
+            cx.tables.attribute_inherited_usage(now, key);
+        }
         let mut supply = self.supply(cx, now, meter, (key, node), claim, on_peers.is_some());
         let competing = self.competing_reservations(cx, key, node);
         let held = held_tokens(claim, &in_flight);

@@ -151,6 +151,46 @@ impl OwnerTables {
         }
     }
 
+    /// Attributes the usage that `key` has inherited to the nodes that admitted it in the sources. A
+    /// merge of two copies would otherwise mistake an admission that only one has for that usage.
+    ///
+    /// Call this only if this node has all usage of the key. The inherited part is unknown until then.
+    pub(in crate::limits::sync) fn attribute_inherited_usage(
+        &mut self,
+        now: Instant,
+        (limit, key): LimitedKey,
+    ) {
+        let table_time = self.table_time(now);
+        for source in self.sources(limit) {
+            for (tier, _) in self.family_keys((source, key)) {
+                let copy = self
+                    .get(tier)
+                    .and_then(|table| table.keys.copy_of(table_time, &table.meter, key));
+                for (node, total, share) in
+                    copy.map(|copy| self.totals_by_actor(&copy)).unwrap_or_default()
+                {
+                    if let Some(reporter) =
+                        self.reporters.get_or_assign(now, renamed(node, tier, limit))
+                        && let Some(table) = self.tables.get_mut(&limit)
+                    {
+                        let (meter, totals) = (table.meter, vec![(reporter, total, 0.0)]);
+                        table.keys.merge_copy(
+                            table_time,
+                            &meter,
+                            &KeyCopy { key, used: 0.0, totals },
+                        );
+                        table.keys.attribute_usage(
+                            table_time,
+                            &meter,
+                            (key, reporter),
+                            share.round() as u32,
+                        );
+                    }
+                }
+            }
+        }
+    }
+
     /// Counts the last `fresh` of the `total` admissions of `node` also in the limits that have an open
     /// transfer with `limit`.
     pub(in crate::limits::sync) fn mirror_to_transfers(
@@ -171,10 +211,8 @@ impl OwnerTables {
         }
         let table_time = self.table_time(now);
         for (tier, _) in tiers {
-            // As between tiers, the name keeps the node's totals in both limits apart.
-            let renamed = Actor { node: NodeId(node.node.0 ^ limit.0 ^ tier.0), ..node };
             self.index_tier_key((tier, key));
-            if let Some(reporter) = self.reporters.get_or_assign(now, renamed)
+            if let Some(reporter) = self.reporters.get_or_assign(now, renamed(node, limit, tier))
                 && let Some(table) = self.tables.get_mut(&tier)
             {
                 let meter = table.meter;
@@ -269,6 +307,12 @@ impl OwnerTables {
     ) -> Option<Meter> {
         self.ensure_table(now, limit, None, levels).or_else(|| self.meter(limit, levels))
     }
+}
+
+/// The name under which the table of `to` records the admissions of `node` in `from`. As between
+/// tiers, it keeps the node's totals in both limits apart, and renaming twice restores it.
+fn renamed(node: Actor, from: LimitId, to: LimitId) -> Actor {
+    Actor { node: NodeId(node.node.0 ^ from.0 ^ to.0), ..node }
 }
 
 /// The second limit of each pair that starts with `first`.
