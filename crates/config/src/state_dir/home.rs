@@ -41,6 +41,17 @@ impl StateHome {
         })
     }
 
+    /// The default state home of this process's user, regardless of the environment.
+    pub(super) fn of_effective_user() -> Option<StateHome> {
+        StateHome::of_user(geteuid().as_raw(), &fs::read_to_string("/etc/passwd").ok()?)
+    }
+
+    /// The counterpart of `path`, if that directory exists.
+    pub(super) fn existing(&self, path: &Path) -> Option<PathBuf> {
+        let dir = self.mirror(path);
+        dir.is_dir().then_some(dir)
+    }
+
     /// The counterpart of the absolute `path` in this state home.
     pub(super) fn mirror(&self, path: &Path) -> PathBuf {
         self.root().join(path.strip_prefix("/").unwrap_or(path))
@@ -128,6 +139,15 @@ mod tests {
         let resolve = |pwd| logical_path(Path::new("lb.yaml"), Some(&dir.join(pwd)));
         assert_eq!(resolve("here"), Some(dir.join("here/lb.yaml")));
         assert_eq!(resolve("current"), Some(working_dir.join("lb.yaml")));
+    }
+
+    #[test]
+    fn directory_in_a_home_is_found_only_if_it_exists() {
+        let temp = tempfile::tempdir().unwrap();
+        let (home, path) = (StateHome(temp.path().to_owned()), Path::new("/srv/lb.state"));
+        assert_eq!(home.existing(path), None);
+        fs::create_dir_all(home.mirror(path)).unwrap();
+        assert_eq!(home.existing(path), Some(home.mirror(path)));
     }
 
     #[test]

@@ -33,14 +33,18 @@ pub fn default_for(config: &Path) -> PathBuf {
     }
     let beside = beside(config);
     // This was the only default up to 0.8.0, so an existing directory has the node's state.
-    if !beside.is_dir()
-        && let Some(home) = StateHome::from_environment()
-        && let Some(path) = logical_beside(config)
-        && (home.mirror(&path).is_dir() || home.accepts(&path))
-    {
-        return home.mirror(&path);
+    if beside.is_dir() {
+        return beside;
     }
-    beside
+    let Some(path) = logical_beside(config) else { return beside };
+    let in_home = match StateHome::from_environment() {
+        Some(home) => {
+            home.existing(&path).or_else(|| home.accepts(&path).then(|| home.mirror(&path)))
+        }
+        // systemd sets no `HOME` for a unit without `User=`, but an earlier start may have had it.
+        None => StateHome::of_effective_user().and_then(|home| home.existing(&path)),
+    };
+    in_home.unwrap_or(beside)
 }
 
 /// The default directory of the node that runs `config` in another process. A command lacks the
@@ -61,8 +65,8 @@ pub fn default_of_service(config: &Path) -> PathBuf {
 /// The path that identifies the configuration of the default directory `dir`. It stays the same if
 /// the default moves between the configuration's tree and the home directory.
 pub fn identity(dir: &Path) -> PathBuf {
-    let original = StateHome::from_environment().and_then(|home| home.original(dir));
-    original.unwrap_or_else(|| dir.to_owned())
+    let home = StateHome::from_environment().or_else(StateHome::of_effective_user);
+    home.and_then(|home| home.original(dir)).unwrap_or_else(|| dir.to_owned())
 }
 
 /// The directory in `$STATE_DIRECTORY`.
@@ -165,8 +169,7 @@ fn in_home_of_another_user(config: &Path) -> Option<PathBuf> {
     let sudo_user = env::var("SUDO_UID").ok().and_then(|uid| uid.parse().ok());
     // `check --as` switches the user, but not the environment.
     let users = owners.into_iter().chain([sudo_user, Some(rustix::process::geteuid().as_raw())]);
-    let homes = users.flatten().filter_map(|uid| StateHome::of_user(uid, &passwd));
-    homes.map(|home| home.mirror(&path)).find(|dir| dir.is_dir())
+    users.flatten().find_map(|uid| StateHome::of_user(uid, &passwd)?.existing(&path))
 }
 
 fn with_state_extension(path: &Path) -> PathBuf {
