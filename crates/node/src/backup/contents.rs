@@ -22,7 +22,6 @@ use super::manifest::{
     USAGE_DIR,
 };
 use crate::change::usage_ids::derived_salt;
-use crate::storage::git_ignore::exclude_state;
 use crate::storage::registry::{CREDENTIALS, NODE_STATE, OWNER, USAGE};
 use crate::storage::state_file::create_dir;
 use crate::storage::state_owner::Origin;
@@ -107,7 +106,6 @@ impl Contents {
     /// # Errors
     /// A file cannot be written.
     pub fn write_state(&mut self, dir: &Path) -> io::Result<()> {
-        exclude_state(dir)?;
         let mut files = std::mem::take(&mut self.state_files);
         files.insert(USAGE.name.into(), std::mem::take(&mut self.usage).finish());
         let is_standalone = self.manifest.address.is_none();

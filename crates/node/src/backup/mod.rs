@@ -17,4 +17,6 @@ pub use contents::Contents;
 pub(crate) use jobs::BackupJobs;
 pub(crate) use last_backup::LastBackup;
 pub use manifest::{Manifest, Secret};
+
+pub use crate::storage::git_ignore::exclude_state;
 pub(crate) use usage::page_for_peer;

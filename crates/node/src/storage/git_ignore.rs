@@ -17,7 +17,7 @@ const MAX_FILE_BYTES: u64 = 1 << 20;
 ///
 /// # Errors
 /// The directory or that file cannot be read or written.
-pub(crate) fn exclude_state(dir: &Path) -> io::Result<()> {
+pub fn exclude_state(dir: &Path) -> io::Result<()> {
     let file = GIT_IGNORE.path(dir);
     let text = match open(&file).and_then(|file| read_text(file, MAX_FILE_BYTES)) {
         Err(error) if error.kind() == ErrorKind::NotFound => String::new(),

@@ -9,8 +9,8 @@ use tidegate_base::common::time;
 use tidegate_base::common::whole_file::Access;
 use tidegate_cluster::state::StateDir;
 use tidegate_config::node_template::NewHost;
-use tidegate_node::backup::Contents;
-use tidegate_node::registry::{self, BEFORE_RESTORE, Entry, ITEMS, LOCK, Scope};
+use tidegate_node::backup::{Contents, exclude_state};
+use tidegate_node::registry::{self, BEFORE_RESTORE, Entry, GIT_IGNORE, ITEMS, LOCK, Scope};
 
 use crate::console::{CliError, failed, print, print_note};
 use crate::setup::init::text::{DEFAULT_STATE_DIR, HEADER};
@@ -130,6 +130,11 @@ impl<'a> Destination<'a> {
         move_items(&self.state_dir, &previous)?;
         move_items(&staging_dir, &self.state_dir)?;
         fs::remove_dir(staging_dir)?;
+        // The patterns depend on the other files in the final directory. A failure must not abort the
+        // restore at this point, and the node tries again when it starts.
+        if exclude_state(&self.state_dir).is_ok() {
+            lchown(GIT_IGNORE.path(&self.state_dir), user, group)?;
+        }
         File::open(&self.state_dir)?.sync_all()?;
         Ok(previous.exists().then_some(previous))
     }
@@ -191,13 +196,14 @@ fn reject_link(path: &Path) -> io::Result<()> {
 }
 
 /// Moves all declared items, including the host's own. Otherwise, the last good configuration or an
-/// archive in `other-clusters` could bring earlier state back.
+/// archive in `other-clusters` could bring earlier state back. The `.gitignore` stays, because it may
+/// have the operator's patterns.
 fn move_items(from: &Path, to: &Path) -> io::Result<()> {
     for entry in fs::read_dir(from)?.collect::<io::Result<Vec<_>>>()? {
         let name = entry.file_name();
         if let Some(Entry::Current(item) | Entry::Damaged(item)) =
             name.to_str().and_then(registry::classify)
-            && ![LOCK, BEFORE_RESTORE].contains(item)
+            && ![LOCK, BEFORE_RESTORE, GIT_IGNORE].contains(item)
         {
             DirBuilder::new().recursive(true).mode(0o700).create(to)?;
             fs::rename(entry.path(), to.join(name))?;
@@ -211,6 +217,14 @@ mod tests {
     use std::os::unix::fs::MetadataExt as _;
 
     use super::*;
+
+    #[test]
+    fn gitignore_of_the_operator_stays_in_place() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(GIT_IGNORE.path(dir.path()), "/target\n").unwrap();
+        move_items(dir.path(), &dir.path().join("previous")).unwrap();
+        assert_eq!(fs::read_to_string(GIT_IGNORE.path(dir.path())).unwrap(), "/target\n");
+    }
 
     #[test]
     fn other_users_lose_access_to_the_previous_state() {
