@@ -98,6 +98,8 @@ pub enum PathLayout {
 pub enum ValueLayout {
     /// The value has one of these hashes.
     OneOf(Vec<u32>),
+    /// The client is in a network or a list with one of these hashes. Different entries may overlap.
+    Within(Vec<u32>),
     /// The name occurs.
     Present,
     /// The name does not occur.

@@ -117,8 +117,8 @@ fn describe_match(matches: &RouteMatch) -> RouteLayout {
     }
 }
 
-/// A test of a regular expression or of networks becomes a name of its own. It then implies only
-/// itself, and contradicts no other condition.
+/// A test of a regular expression becomes a name of its own. It then implies only itself, and
+/// contradicts no other condition.
 fn describe_condition(condition: &Condition) -> (u32, ValueLayout) {
     let name =
         stable_hash(u64::from(condition.subject == Subject::Query), condition.name.as_bytes());
@@ -133,7 +133,9 @@ fn describe_condition(condition: &Condition) -> (u32, ValueLayout) {
         ValueTest::Present => ValueLayout::Present,
         ValueTest::Absent => ValueLayout::Absent,
         ValueTest::Regex(regex) => return (hash(&format!("{regex:?}")), ValueLayout::Present),
-        ValueTest::Within(networks) => return (hash(networks.label()), ValueLayout::Present),
+        ValueTest::Within(networks) => {
+            ValueLayout::Within(networks.label().split(", ").map(hash).collect())
+        }
     };
     (name as u32, test)
 }
@@ -142,18 +144,29 @@ fn describe_condition(condition: &Condition) -> (u32, ValueLayout) {
 fn combinations(conditions: &[(u32, ValueLayout)]) -> Vec<Vec<Condition>> {
     let mut combinations = vec![Vec::new()];
     for (name, test) in conditions {
-        let one_of = |values: &[u32]| ValueTest::OneOf(values.iter().map(u32::to_string).collect());
-        let tests = match test {
-            ValueLayout::OneOf(values) if values.len() * combinations.len() <= MAX_COMBINATIONS => {
+        let named = |test| Condition { subject: Subject::Query, name: name.to_string(), test };
+        let one_of =
+            |values: &[u32]| named(ValueTest::OneOf(values.iter().map(u32::to_string).collect()));
+        // Different networks may overlap, so each gets its own name and contradicts no other.
+        let within = |entries: &[u32]| Condition {
+            name: format!("{name} {entries:?}"),
+            ..named(ValueTest::Present)
+        };
+        let can_split = |values: &[u32]| values.len() * combinations.len() <= MAX_COMBINATIONS;
+        let alternatives = match test {
+            ValueLayout::OneOf(values) if can_split(values) => {
                 values.chunks(1).map(one_of).collect()
             }
             ValueLayout::OneOf(values) => vec![one_of(values)],
-            ValueLayout::Present => vec![ValueTest::Present],
-            ValueLayout::Absent => vec![ValueTest::Absent],
+            ValueLayout::Within(entries) if can_split(entries) => {
+                entries.chunks(1).map(within).collect()
+            }
+            ValueLayout::Within(entries) => vec![within(entries)],
+            ValueLayout::Present => vec![named(ValueTest::Present)],
+            ValueLayout::Absent => vec![named(ValueTest::Absent)],
         };
         for earlier in std::mem::take(&mut combinations) {
-            for test in tests.iter().cloned() {
-                let condition = Condition { subject: Subject::Query, name: name.to_string(), test };
+            for condition in alternatives.iter().cloned() {
                 combinations.push([&earlier[..], &[condition]].concat());
             }
         }

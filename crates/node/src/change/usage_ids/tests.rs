@@ -96,6 +96,35 @@ fn limit_continues_from_each_limit_whose_requests_it_takes_over() {
     }
 }
 
+/// The IDs before and after an edit of a rule, which is given as the fields of a YAML flow mapping.
+fn edit_rule(before: &str, after: &str) -> (UsageIds, UsageIds) {
+    let follow = |ids: &UsageIds, rule: &str| {
+        let text = format!("rules: [{{ protocol: http, {rule} }}]");
+        let parsed = tidegate_config::parse(&text, "lb.yaml", Path::new(""));
+        follow_edit(ids, &parsed.unwrap_or_else(|errors| panic!("{errors}")).plan.rules, 0)
+    };
+    let old = follow(&UsageIds::default(), before);
+    let new = follow(&old, after);
+    (old, new)
+}
+
+#[test]
+fn client_route_gives_usage_to_the_default_route_only_if_it_loses_an_entry() {
+    let rule = |clients: &str| {
+        let rest = "backends: ['a:1'], rate_limit: { limit: 5, window: 1d }";
+        format!(
+            "listen: 8080, routes: [{{ match: {{ client: [{clients}] }}, {rest} }}, {{ {rest} }}]"
+        )
+    };
+    let (one, both) = (rule("10.1.0.0/16"), rule("10.1.0.0/16, 10.2.0.0/16"));
+    let (old, new) = edit_rule(&one, &both);
+    assert_eq!(sources(&old, &new), [vec![0, 1], vec![1]]);
+    let (old, new) = edit_rule(&both, &one);
+    assert_eq!(sources(&old, &new), [vec![0], vec![0, 1]]);
+    let (old, new) = edit_rule(&one, &rule("10.0.0.0/8"));
+    assert!(sources(&old, &new)[0].contains(&0));
+}
+
 #[test]
 fn state_of_the_previous_release_follows_a_rename_without_a_layout() {
     let old = UsageIds { layout: Default::default(), ..history(&["w@0.0.0.0 a=5 b=9"], 0) };
