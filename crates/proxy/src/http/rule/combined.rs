@@ -5,9 +5,9 @@
 //! limits are charged atomically, and plans, metering and `RateLimit` headers need no special case.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
-use parking_lot::Mutex;
+use parking_lot::RwLock;
 use tidegate_limits::Access;
 use tidegate_limits::request_limits::MAX_REQUEST_LIMITS;
 
@@ -15,8 +15,11 @@ use super::HttpRule;
 use crate::http::route::Route;
 use crate::plan::http_plan::{HttpPlan, RoutePlan};
 
-/// Maximum number of copies that a rule keeps. Clients choose the combinations.
+/// Maximum number of copies that a rule keeps for ambiguous requests. Clients choose the combinations.
 const MAX_COPIES: usize = 256;
+/// Number of copies that a route keeps in addition to one for each outranked path. They serve the
+/// requests that match several of those paths.
+const SPARE_COPIES: usize = 16;
 
 /// The index of the matched route, and the other routes in sorted order.
 type Combination = (Option<usize>, Vec<LimitedRoute>);
@@ -32,7 +35,31 @@ pub(in crate::http) enum LimitedRoute {
 
 /// The copies that recent requests have needed.
 #[derive(Default)]
-pub(super) struct CombinedRoutes(Mutex<HashMap<Combination, Arc<Route>>>);
+pub(super) struct CombinedRoutes {
+    ambiguous: Copies,
+    /// The copies that add only outranked limits, for the default backends and then for each route.
+    /// Ordinary requests need them, so routes share neither a lock nor a size limit.
+    outranking: OnceLock<Box<[Copies]>>,
+}
+
+type Copies = RwLock<HashMap<Combination, Arc<Route>>>;
+
+impl CombinedRoutes {
+    /// The cache for a combination of a rule with `route_count` routes, and its maximum size.
+    fn cache_for(
+        &self,
+        (matched, others): &Combination,
+        route_count: usize,
+        outranked_count: usize,
+    ) -> (&Copies, usize) {
+        if is_ambiguous(others) {
+            return (&self.ambiguous, MAX_COPIES);
+        }
+        let by_route =
+            self.outranking.get_or_init(|| (0..=route_count).map(|_| Copies::default()).collect());
+        (&by_route[matched.map_or(0, |index| index + 1)], outranked_count + SPARE_COPIES)
+    }
+}
 
 impl HttpRule {
     /// The route at index `matched`, with the limits of the `others` added. `plan` must be the plan of
@@ -40,7 +67,7 @@ impl HttpRule {
     ///
     /// The result has no access list and no capture patterns, because they can be expensive to build.
     /// The caller applies them from the original route.
-    #[cold]
+    #[inline(never)]
     pub(in crate::http) fn combined_route(
         &self,
         plan: &HttpPlan,
@@ -50,7 +77,9 @@ impl HttpRule {
         others.sort_unstable();
         others.dedup();
         let key = (matched, others);
-        if let Some(route) = self.combined.0.lock().get(&key) {
+        let (cache, max_copies) =
+            self.combined.cache_for(&key, self.routes.len(), plan.outranked_limits.len());
+        if let Some(route) = cache.read().get(&key) {
             return Some(Arc::clone(route));
         }
         let route_plan = match matched {
@@ -59,8 +88,8 @@ impl HttpRule {
         };
         let parent = plan.parent_of(&route_plan).cloned();
         let route = Arc::new(self.combine(route_plan, parent, &key)?);
-        let mut copies = self.combined.0.lock();
-        if copies.len() >= MAX_COPIES {
+        let mut copies = cache.write();
+        if copies.len() >= max_copies {
             copies.clear();
         }
         copies.insert(key, Arc::clone(&route));
@@ -98,9 +127,7 @@ impl HttpRule {
         // A dry-run limit must not cause a rejection, so those limits are dropped first.
         parts.limits.sort_by_key(|limit| limit.plan().limit.shadow);
         let first_dropped = parts.limits.get(MAX_REQUEST_LIMITS);
-        let is_ambiguous =
-            others.iter().any(|other| matches!(other, LimitedRoute::OtherReading(_)));
-        if is_ambiguous
+        if is_ambiguous(others)
             && options.rejects_ambiguous
             && first_dropped.is_some_and(|limit| !limit.plan().limit.shadow)
         {
@@ -122,10 +149,37 @@ impl HttpRule {
     }
 }
 
+fn is_ambiguous(others: &[LimitedRoute]) -> bool {
+    others.iter().any(|other| matches!(other, LimitedRoute::OtherReading(_)))
+}
+
 fn add_missing<T>(all: &mut Vec<Arc<T>>, added: &[Arc<T>]) {
     for item in added {
         if !all.iter().any(|known| Arc::ptr_eq(known, item)) {
             all.push(Arc::clone(item));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ptr;
+
+    use super::*;
+
+    #[test]
+    fn each_route_has_its_own_cache_for_outranked_limits() {
+        let combined = CombinedRoutes::default();
+        let cache = |matched, other| combined.cache_for(&(matched, vec![other]), 1000, 300);
+        let (first, max_copies) = cache(Some(0), LimitedRoute::Outranked(1));
+        assert!(max_copies > 300);
+        assert!(ptr::eq(first, cache(Some(0), LimitedRoute::Outranked(2)).0));
+        for (matched, other) in [
+            (None, LimitedRoute::Outranked(1)),
+            (Some(999), LimitedRoute::Outranked(1)),
+            (Some(0), LimitedRoute::OtherReading(Some(1))),
+        ] {
+            assert!(!ptr::eq(first, cache(matched, other).0), "{matched:?}");
         }
     }
 }

@@ -106,6 +106,14 @@ pub(super) fn shares_backend(one: &Route, other: &Route) -> bool {
     if pools.iter().any(|pool| others.iter().any(|other| Arc::ptr_eq(pool, other))) {
         return true;
     }
+    // Pools of one backend list start with the same member, which avoids building the sets below.
+    if let (Some(pool), Some(other)) = (pools.first(), others.first())
+        && let (Some((name, _)), Some((other, _))) =
+            (pool.members().first(), other.members().first())
+        && name == other
+    {
+        return true;
+    }
     let (names, addresses): (HashSet<_>, HashSet<_>) =
         pools.iter().flat_map(|pool| pool.members()).unzip();
     others.iter().flat_map(|pool| pool.members()).any(|(name, address)| {
