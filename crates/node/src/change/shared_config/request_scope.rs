@@ -176,6 +176,25 @@ pub(super) fn covers_list<T: PartialEq>(list: &[T], other: &[T]) -> bool {
     list.is_empty() || !other.is_empty() && other.iter().all(|value| list.contains(value))
 }
 
+/// Whether `hosts` match every host that `others` match. An empty list matches all hosts.
+pub(super) fn covers_hosts(hosts: &[String], others: &[String]) -> bool {
+    let is_covered = |other: &String| {
+        let (other_name, other_port) = split_port(other);
+        hosts.iter().map(|host| split_port(host)).any(|(name, port)| {
+            covers_host(name, other_name) && (port.is_none() || port == other_port)
+        })
+    };
+    hosts.is_empty() || !others.is_empty() && others.iter().all(is_covered)
+}
+
+/// Whether `paths` are certain to match every path that `others` match. An empty list matches all paths.
+pub(super) fn covers_paths(paths: &[PathMatch], others: &[PathMatch]) -> bool {
+    let root = PathMatch::Prefix("/".to_owned());
+    paths.is_empty()
+        || or_any(others)
+            .all(|other| paths.iter().any(|path| covers_path(path, other.unwrap_or(&root))))
+}
+
 fn covers_host(pattern: &str, host: &str) -> bool {
     pattern == host || pattern.strip_prefix('*').is_some_and(|domain| host.ends_with(domain))
 }

@@ -1,16 +1,16 @@
 //! Finds the protections of one rule that a rollback would weaken.
 
 use std::collections::{HashMap, HashSet};
-use std::{iter, ptr};
+use std::ptr;
 
 use tidegate_base::common::redact::{looks_secret, names_secret_or_key};
 use tidegate_http::route::ValueTest;
 use tidegate_limits::request_limits::OverridePlan;
-use tidegate_limits::{Access, AuthorizationPlan, NetworkSet};
+use tidegate_limits::{AuthorizationPlan, NetworkSet};
 use tidegate_net::tls::TlsMode;
 use tidegate_proxy::RuleSpec;
 
-use super::blocks::lifts_block;
+use super::blocks::BlockedRequests;
 use super::clients::{covers, evades};
 use super::credentials::{admits_more_identities, admits_more_users};
 use super::pairs::{Pair, Target};
@@ -35,6 +35,7 @@ pub(super) fn find_openings<'a>(pairs: &[Pair<'a>]) -> Vec<Opening<'a>> {
         pair.restored.route().is_some() && pair.restored.is_default() && !serves(pair.restored)
     });
     let mut blocked_keys = BlockedKeys::default();
+    let mut blocked_requests = BlockedRequests::default();
     let mut openings = Vec::new();
     let mut check = |effect, keys, is_opened: &mut dyn FnMut(Pair<'a>) -> bool| {
         let found = pairs.iter().find(|pair| serves(pair.restored) && is_opened(**pair));
@@ -67,7 +68,9 @@ pub(super) fn find_openings<'a>(pairs: &[Pair<'a>]) -> Vec<Opening<'a>> {
     check("would serve requests that get a fixed error", &["match", "respond"], &mut |pair| {
         lifts_rejection(pair, keeps_default_rejection)
     });
-    check("would serve blocked requests", &["block"], &mut lifts_block);
+    check("would serve blocked requests", &["block"], &mut |pair| {
+        blocked_requests.serves_any(pair)
+    });
     // Only the senders of PROXY headers may connect.
     if let (Some(current), Some(restored)) =
         (&first.current.rule.proxy_from, &first.restored.rule.proxy_from)
@@ -84,15 +87,10 @@ fn serves(target: Target<'_>) -> bool {
 }
 
 fn admits_more_addresses(Pair { current, restored }: Pair<'_>, is_rule_list_kept: bool) -> bool {
-    let lists = Vec::from_iter(access_lists(restored));
+    let lists = Vec::from_iter(restored.access_lists());
     let scope = Vec::from_iter(client_conditions(current).chain(client_conditions(restored)));
-    let mut required = access_lists(current).skip(usize::from(is_rule_list_kept));
+    let mut required = current.access_lists().skip(usize::from(is_rule_list_kept));
     required.any(|required| evades(required, &lists, &scope))
-}
-
-/// The lists that a client of `target` must pass, starting with the rule's.
-fn access_lists(target: Target<'_>) -> impl Iterator<Item = &Access> {
-    iter::once(&target.rule.access).chain(target.levels().map(|route| &route.access))
 }
 
 fn client_conditions(target: Target<'_>) -> impl Iterator<Item = &NetworkSet> {

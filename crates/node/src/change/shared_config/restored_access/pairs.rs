@@ -1,11 +1,13 @@
 //! Pairs each route that serves a request now with the routes that may serve it after a rollback.
 
 use std::collections::{HashMap, HashSet};
+use std::iter;
 use std::sync::LazyLock;
 
 use tidegate_base::common::Endpoint;
 use tidegate_config::Plan;
 use tidegate_http::route::{MatchPlan, shared_requests};
+use tidegate_limits::Access;
 use tidegate_proxy::RuleSpec;
 use tidegate_proxy::http::match_plans;
 use tidegate_proxy::plan::http_plan::{HttpOptions, RouteAction, RouteMatch, RoutePlan};
@@ -72,6 +74,11 @@ impl<'a> Target<'a> {
         parent.into_iter().chain(self.route())
     }
 
+    /// The lists that a client must pass, starting with the rule's.
+    pub(super) fn access_lists(self) -> impl Iterator<Item = &'a Access> {
+        iter::once(&self.rule.access).chain(self.levels().map(|route| &route.access))
+    }
+
     pub(super) fn options(self) -> Option<&'a HttpOptions> {
         let of_rule = &self.rule.http.as_ref()?.options;
         Some(self.route().map_or(of_rule, |route| &route.options))
@@ -106,9 +113,18 @@ impl<'a> Target<'a> {
     }
 }
 
+/// The indexes of the routes that may serve the `requests` in the rule of `target`. `None` stands for
+/// the rule's own backends.
+pub(super) fn routes_for(target: Target<'_>, requests: &[MatchPlan]) -> HashSet<Option<usize>> {
+    let (targets, plans) = router_entries(target.rule, target.rule_index);
+    let shared = shared_requests(requests, &plans, |_, _| true);
+    shared.into_iter().map(|(_, entry)| targets[entry].route_index).collect()
+}
+
 /// The pairs of the rules with these indexes.
 fn of_rules<'a>(rules: [(&'a Plan, usize); 2]) -> Vec<Pair<'a>> {
-    let [(current, current_plans), (restored, restored_plans)] = rules.map(router_entries);
+    let [(current, current_plans), (restored, restored_plans)] =
+        rules.map(|(plan, index)| router_entries(&plan.rules.specs[index], index));
     let shared = shared_requests(&current_plans, &restored_plans, |_, _| true).into_iter();
     let mut pairs = Vec::from_iter(
         shared.map(|(one, other)| Pair { current: current[one], restored: restored[other] }),
@@ -121,8 +137,7 @@ fn of_rules<'a>(rules: [(&'a Plan, usize); 2]) -> Vec<Pair<'a>> {
 }
 
 /// The entries of a rule's router, and the target of each. The rule's own backends come last.
-fn router_entries((plan, rule_index): (&Plan, usize)) -> (Vec<Target<'_>>, Vec<MatchPlan>) {
-    let rule = &*plan.rules.specs[rule_index];
+fn router_entries(rule: &RuleSpec, rule_index: usize) -> (Vec<Target<'_>>, Vec<MatchPlan>) {
     let route_count = rule.http.as_ref().map_or(0, |http| http.routes.len());
     let matching = rule.http.as_ref().map(|http| http.options.path_matching).unwrap_or_default();
     let (mut targets, mut plans) = (Vec::new(), Vec::new());
