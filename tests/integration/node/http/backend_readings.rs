@@ -174,6 +174,14 @@ async fn index_page_of_a_protected_application_is_as_public_as_its_directory() {
         ("/app/index.html", "{ match: { path_prefix: /app }, APP }", 200),
         ("/shop/index.html", "", 200),
         ("/index.html", "{ match: { path: / }, PRIVATE, APP }", 400),
+        ("/index.html", "{ match: { path: / }, APP }", 200),
+        ("/index.html", "{ match: { path: / }, redirect: /login }", 400),
+        ("/index.html", "{ match: { path: / }, OTHER }", 400),
+        (
+            "/index.html",
+            "{ match: { path: / }, APP, block: [{ unless: { client: 127.0.0.3 } }] }",
+            400,
+        ),
         ("/private/index.html", "", 400),
         ("/report.html", "", 400),
     ] {

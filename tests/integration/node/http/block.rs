@@ -129,6 +129,32 @@ async fn entry_that_covers_a_route_covers_the_target_of_its_rewrite() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn entry_for_a_whole_backend_covers_another_route_to_its_root() {
+    let site = Site::start(
+        "block: [{ match: { path_prefix: /admin }, unless: { client: 127.0.0.3 } }], \
+         routes: [{ match: { path_prefix: /admin }, strip_prefix: /admin, APP }, \
+         { match: { path_prefix: /grafana }, strip_prefix: /grafana, APP }, \
+         { match: { path_prefix: /shop }, APP }, \
+         { match: { path_prefix: /wiki }, strip_prefix: /wiki, OTHER }]",
+    )
+    .await;
+    let cases = [("GET /grafana/users", 403), ("GET /shop/a", 200), ("GET /wiki/users", 200)];
+    site.assert_statuses(2, &cases).await;
+    site.assert_statuses(3, &[("GET /grafana/users", 200)]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn override_header_cannot_leave_an_exempt_path() {
+    let site = Site::start("APP, block: [{ unless: { path_prefix: /public } }]").await;
+    let cases = [
+        ("GET /public", 200),
+        ("GET /public|X-Original-URL: /public/a", 200),
+        ("GET /public|X-Original-URL: /admin", 403),
+    ];
+    site.assert_statuses(2, &cases).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn exemption_cannot_be_forged() {
     let site = Site::start(
         "APP, block: [{ match: { path: /a }, unless: { headers: { x-forwarded-proto: https } } }, \

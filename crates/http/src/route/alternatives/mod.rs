@@ -101,6 +101,8 @@ pub struct Alternatives {
     has_host: bool,
     has_host_header: bool,
     has_port: bool,
+    /// Whether an exception of a request set names a path, which an override header can leave.
+    has_exempt_path: bool,
 }
 
 /// Another host to look up, and a test for the routes that count as its results.
@@ -147,6 +149,7 @@ impl Alternatives {
             header_names,
             regex_headers,
             has_host_header,
+            has_exempt_path: false,
             has_uppercase_pattern: all().any(|plan| has_uppercase(plan.path.modifier_and_text().1)),
             has_exact_path_with_slash: all().any(is_exact_path_with_slash),
             has_host: has_host_header || all().any(|plan| plan.host.is_some()),
@@ -166,6 +169,7 @@ impl Alternatives {
         }
         Self {
             case_insensitive: own.case_insensitive,
+            has_exempt_path: others.iter().any(|(_, plan)| plan.path != PathPattern::Any),
             ..Self::new(&[plans, others].concat(), true)
         }
     }
@@ -237,9 +241,13 @@ impl Alternatives {
                         path,
                         &request.origin.client,
                         |route, head, path| {
-                            if let Some(alternative) =
-                                classify_lookup(route, host, *unrouted, has_original_headers)
-                            {
+                            if let Some(alternative) = classify_lookup(
+                                route,
+                                host,
+                                *unrouted,
+                                has_original_headers,
+                                self.has_exempt_path,
+                            ) {
                                 visitor(&Reading { head, path, alternative });
                             }
                         },
@@ -490,12 +498,13 @@ fn classify_lookup(
     other_host: Option<&OtherHost>,
     unrouted: Option<Alternative>,
     has_original_headers: bool,
+    has_exempt_path: bool,
 ) -> Option<Alternative> {
     let is_override_path = unrouted.is_none();
     match route {
-        // Another host or an override path matters only to a route that tests that part.
+        // Another host or an override path matters only if the route or its exception tests that part.
         Some(route) if other_host.is_some_and(|(_, counts)| !counts(route)) => None,
-        Some(route) if is_override_path && !route.rank.has_path() => None,
+        Some(route) if is_override_path && !route.rank.has_path() && !has_exempt_path => None,
         Some(route) => Some(Alternative::Route(route.index)),
         None if other_host.is_some() || is_override_path => None,
         None if has_original_headers => unrouted,

@@ -176,7 +176,7 @@ fn link_rewrite_targets(rule: &HttpPlan, routes: &mut [&mut Route]) -> Result<()
         paths.retain(|target| {
             let PathMatch::Exact(path) = target else { return true };
             // The index page of a single-page application is the same resource as its directory.
-            let directory = unprotected_directory(path, plan, plans, routes);
+            let directory = unprotected_directory(path, plan, rule, routes, &peers);
             let is_named = |named: &String| {
                 named == path
                     || directory

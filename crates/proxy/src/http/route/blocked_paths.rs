@@ -9,7 +9,7 @@ use crate::plan::http_plan::{HttpPlan, PathMatch, RouteMatch, RoutePlan};
 
 /// The start of each path that the entries of `plan` name.
 pub(super) fn blocked_paths(plan: &HttpPlan) -> impl Iterator<Item = &str> {
-    conditions(plan).flat_map(|matches| &matches.paths).map(PathMatch::start)
+    block_conditions(plan).flat_map(|matches| &matches.paths).map(PathMatch::start)
 }
 
 /// Samples of the paths of `route`, or none unless an entry of `plan` names such a path. A `rewrite`
@@ -17,7 +17,7 @@ pub(super) fn blocked_paths(plan: &HttpPlan) -> impl Iterator<Item = &str> {
 pub(super) fn blocked_samples(plan: &HttpPlan, route: &RoutePlan) -> Vec<String> {
     let matching = plan.options.path_matching;
     let compile = |path| path_pattern(path, matching).ok();
-    let of_host = conditions(plan).filter(|matches| matches.may_share_host(&route.matches));
+    let of_host = block_conditions(plan).filter(|matches| matches.may_share_host(&route.matches));
     let blocked = Vec::from_iter(of_host.flat_map(|matches| &matches.paths).filter_map(compile));
     if blocked.is_empty() {
         return Vec::new();
@@ -36,6 +36,6 @@ pub(super) fn blocked_samples(plan: &HttpPlan, route: &RoutePlan) -> Vec<String>
 }
 
 /// The `match` of each entry, and of each route that has entries.
-fn conditions(plan: &HttpPlan) -> impl Iterator<Item = &RouteMatch> {
+pub(super) fn block_conditions(plan: &HttpPlan) -> impl Iterator<Item = &RouteMatch> {
     plan.blocks.iter().flat_map(|block| block.matches.iter().chain(plan.scope_of(block)))
 }

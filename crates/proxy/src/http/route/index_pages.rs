@@ -1,20 +1,24 @@
 //! Index pages, which web servers also return for their directory. A protected single-page application
 //! rewrites to such a page, and must not hide it while the directory is public.
 
+use std::collections::BTreeSet;
+
 use tidegate_http::route::PathPattern;
 
 use super::Route;
+use super::blocked_paths::block_conditions;
 use crate::http::rule::matches::path_pattern;
-use crate::plan::http_plan::{PathMatch, RoutePlan};
+use crate::plan::http_plan::{HttpPlan, PathMatch, RouteMatch, RoutePlan};
 
 /// The directory of the index page `path`, without its trailing slash. Returns `None` if `path` is no
-/// index page, or if a route for a host of `plan` protects the directory but not the page. `plans`
-/// describes the `routes` of the rule.
+/// index page, or if a route or a `block` entry for a host of `plan` withholds the directory but not the
+/// page. `peers` has the indexes of the other `routes` of the `rule` that share a backend with `plan`.
 pub(super) fn unprotected_directory<'p>(
     path: &'p str,
     plan: &RoutePlan,
-    plans: &[RoutePlan],
+    rule: &HttpPlan,
     routes: &[&mut Route],
+    peers: &BTreeSet<usize>,
 ) -> Option<&'p str> {
     let name = path.strip_suffix("/index.html").or_else(|| path.strip_suffix("/index.htm"))?;
     let [directory, page] = [format!("{name}/"), path.to_owned()].map(PathPattern::Exact);
@@ -23,12 +27,15 @@ pub(super) fn unprotected_directory<'p>(
             pattern.is_superset_of(&directory) && !pattern.is_superset_of(&page)
         })
     };
-    let is_protected = plans.iter().zip(routes).any(|(other, route)| {
-        route.protections.has_barrier()
-            && other.matches.may_share_host(&plan.matches)
-            && other.matches.paths.iter().any(is_only_for_directory)
+    let singles_out_directory = |matches: &RouteMatch| {
+        matches.may_share_host(&plan.matches) && matches.paths.iter().any(is_only_for_directory)
+    };
+    // A redirect, a fixed response or another backend hides the directory as a protection does.
+    let is_withheld = rule.routes.iter().enumerate().any(|(index, other)| {
+        (routes[index].protections.has_barrier() || !peers.contains(&index))
+            && singles_out_directory(&other.matches)
     });
-    (!is_protected).then_some(name)
+    (!is_withheld && !block_conditions(rule).any(singles_out_directory)).then_some(name)
 }
 
 /// Whether an open route that names the backend path `named` publishes the `directory` of the index page

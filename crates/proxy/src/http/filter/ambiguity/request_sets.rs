@@ -20,8 +20,15 @@ pub(in crate::http) struct FoundSets {
     pub(in crate::http) is_complete: bool,
 }
 
-/// Finds the `sets` that contain the request, or the resource that its backend would serve.
+/// Finds the `sets` of `block` entries that contain the request, or the resource that its backend
+/// would serve.
 pub(in crate::http) fn find_sets(cx: &HeadersContext<'_>, sets: &RequestSets) -> FoundSets {
+    search(cx, sets, cx.route.aliases.opens_backend)
+}
+
+/// `defeats_protection` means that the `sets` are protections, and that the request's route is open to
+/// all paths of its backend. Such a route names no path on purpose.
+fn search(cx: &HeadersContext<'_>, sets: &RequestSets, defeats_protection: bool) -> FoundSets {
     let paths = path_interpretations(cx);
     let (mut indexes, mut other_hosts) = (BTreeSet::new(), OtherHosts::default());
     let mut is_reachable = |_: &RequestSet, reading: &Reading<'_>| {
@@ -33,8 +40,8 @@ pub(in crate::http) fn find_sets(cx: &HeadersContext<'_>, sets: &RequestSets) ->
     let mut found = FoundSets { indexes, is_complete };
     if !cx.route.aliases.mappings.is_empty() || !cx.route.aliases.rewrite_targets.is_empty() {
         with_backend_request(cx, |backend| {
-            found.add_by_prefixes(cx, sets, backend);
-            found.add_by_rewrites(cx, sets, backend);
+            found.add_by_prefixes(cx, sets, backend, defeats_protection);
+            found.add_by_rewrites(cx, sets, backend, defeats_protection);
         });
     }
     found
@@ -48,7 +55,7 @@ pub(super) fn examine_outranked(
     report: &mut dyn FnMut(Finding<'_>),
 ) {
     // The caller reports a request whose readings cannot be listed.
-    for set in find_sets(cx, &outranked.sets).indexes {
+    for set in search(cx, &outranked.sets, false).indexes {
         let index = outranked.routes[set];
         let route = &*cx.http.routes[index];
         if route.adds_limits_to(cx.route) && shares_backend(cx.route, route) {
@@ -64,13 +71,21 @@ impl FoundSets {
         cx: &HeadersContext<'_>,
         sets: &RequestSets,
         backend: &RoutedRequest<'_>,
+        defeats_protection: bool,
     ) {
         for mapping in cx.route.aliases.mappings.iter().map(Option::as_ref) {
-            // A route that rewrites `/health` to `/admin/health` publishes that path on purpose.
             let mut is_unintended = |set: &RequestSet, reading: &Reading<'_>| {
-                !named_paths(cx, mapping)
-                    .any(|path| set.contains(reading.head, &path, &cx.origin.client))
-                    && serves_same_resource(cx, mapping, selected(cx, reading), reading)
+                let index = selected(cx, reading);
+                let is_exposed = defeats_protection
+                    && cx.http.route_at(index).is_some_and(|other| {
+                        (mapping.is_none() || other.aliases.is_whole_backend)
+                            && other.is_forwarding()
+                    });
+                // A route that rewrites `/health` to `/admin/health` publishes that path on purpose.
+                let is_published = !is_exposed
+                    && named_paths(cx, mapping)
+                        .any(|path| set.contains(reading.head, &path, &cx.origin.client));
+                !is_published && serves_same_resource(cx, mapping, index, reading)
             };
             with_public_request(backend, mapping, |request| {
                 self.is_complete &= sets.find_all(request, &mut is_unintended, &mut self.indexes);
@@ -84,13 +99,14 @@ impl FoundSets {
         cx: &HeadersContext<'_>,
         sets: &RequestSets,
         backend: &RoutedRequest<'_>,
+        defeats_protection: bool,
     ) {
         for targets in &cx.route.aliases.rewrite_targets {
             if targets.blocked_samples.is_empty() {
                 continue;
             }
             let visited = targets.visit(backend, |reading| {
-                if !names_target(cx, targets, reading)
+                if (defeats_protection || !names_target(cx, targets, reading))
                     && shares_backend(cx.route, &cx.http.routes[targets.index])
                 {
                     self.indexes.extend(sets.first(
