@@ -150,8 +150,18 @@ impl CertificateStore {
         {
             return false;
         }
+        // A fallback covers a name only in place of a configured file. Otherwise it awaits an order.
+        if files.matching(name).next().is_none() {
+            return true;
+        }
         let mut matching = files.matching(name).chain(fallbacks.matching(name));
         !matching.any(|file| file.is_valid_at(now_ms))
+    }
+
+    /// Whether the lowercase `name` has a valid fallback.
+    pub(super) fn has_fallback(&self, name: &str) -> bool {
+        let (index, now_ms) = (self.configured.load(), time::unix_ms());
+        index.fallbacks.matching(name).any(|fallback| fallback.is_valid_at(now_ms))
     }
 
     fn has_valid_on_demand(&self, name: &str, now_ms: u64) -> bool {
@@ -343,6 +353,20 @@ mod tests {
             assert!(store.needs_on_demand("new.test"));
             assert!(!store.needs_on_demand("a.pending.test"));
         }
+    }
+
+    #[test]
+    fn fallback_covers_a_name_only_in_place_of_a_configured_file() {
+        let (fallback, _) = issue_certificate(&["expired.test", "removed.test"]);
+        let (mut file, _) = issue_certificate(&["expired.test"]);
+        Arc::get_mut(&mut file.certificate).unwrap().facts.not_after_ms = 1;
+        let store = CertificateStore::default();
+        store.replace(&[file], &[fallback], Vec::new(), true);
+        store.on_demand.store(Some(Arc::default()));
+        assert!(!store.needs_on_demand("expired.test"));
+        assert!(store.needs_on_demand("removed.test"));
+        assert!(store.has_fallback("removed.test"));
+        assert!(!store.has_fallback("new.test"));
     }
 
     #[tokio::test]

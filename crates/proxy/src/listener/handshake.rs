@@ -152,13 +152,17 @@ pub(super) async fn tls_handshake(
         && let Some(terminator) = &tls.terminator
         && let Some(source) = terminator.on_demand_source(name, alpn)
     {
-        // This wait has its own bounds, so that new names cannot occupy the slots of known names.
-        *slot = None;
-        if let Err(reason) = source.obtain(name, record.client.ip()).await {
-            partial.error = Some(format!("no on-demand certificate: {reason}"));
+        if terminator.has_fallback(name) {
+            source.request(name, record.client.ip());
+        } else {
+            // This wait has its own bounds, so that new names cannot occupy the slots of known names.
+            *slot = None;
+            if let Err(reason) = source.obtain(name, record.client.ip()).await {
+                partial.error = Some(format!("no on-demand certificate: {reason}"));
+            }
+            *slot = Some(record.listener.take_slot());
+            deadline = time::now() + tls.handshake_timeout;
         }
-        *slot = Some(record.listener.take_slot());
-        deadline = time::now() + tls.handshake_timeout;
     }
     let handshake = async {
         if let Ok(hello) = &hello

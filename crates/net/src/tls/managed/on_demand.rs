@@ -20,6 +20,9 @@ pub trait OnDemandSource: Send + Sync {
         name: &'a str,
         client: IpAddr,
     ) -> BoxFuture<'a, Result<(), &'static str>>;
+
+    /// Like [`OnDemandSource::obtain`], but does not wait for the result.
+    fn request(&self, name: &str, client: IpAddr);
 }
 
 /// The on-demand names of all rules. Names are lowercase, and times are Unix milliseconds.

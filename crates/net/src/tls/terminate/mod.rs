@@ -149,6 +149,12 @@ impl Terminator {
         self.managed()?.on_demand().source()
     }
 
+    /// Whether a valid fallback can serve `name` while its certificate is ordered.
+    #[doc(hidden)]
+    pub fn has_fallback(&self, name: &str) -> bool {
+        self.certificates.has_fallback(name)
+    }
+
     /// Performs the server handshake on `stream`. `buffered` contains any bytes that were already
     /// read from the client. Returns the session and the client's identity, which is `None` if it
     /// presented no certificate. The caller must apply a timeout.

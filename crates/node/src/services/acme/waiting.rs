@@ -149,6 +149,11 @@ impl OnDemandSource for WaitingHandshakes {
             if outcome == DemandOutcome::Issued { Ok(()) } else { Err(outcome.label()) }
         })
     }
+
+    fn request(&self, name: &str, client: IpAddr) {
+        // If the gate rejects the request, a later handshake repeats it.
+        let _ = self.subscribe(name, client, false);
+    }
 }
 
 #[cfg(test)]
@@ -156,6 +161,17 @@ mod tests {
     use futures_util::FutureExt as _;
 
     use super::*;
+
+    #[test]
+    fn request_starts_one_order_without_waiting() {
+        let (waiting, client) =
+            (WaitingHandshakes::new(HttpValidations::default()), IpAddr::from([127, 0, 0, 1]));
+        waiting.configure(200);
+        waiting.request("a.test", client);
+        waiting.request("a.test", client);
+        let started = waiting.next_requests().now_or_never();
+        assert_eq!(started, Some(vec![("a.test".to_owned(), client)]));
+    }
 
     #[tokio::test(start_paused = true)]
     async fn shutdown_ends_current_and_later_waits() {
