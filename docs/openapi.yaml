@@ -1375,12 +1375,12 @@ paths:
       operationId: deleteCertificate
       tags: [Lifecycle]
       summary: Delete an on-demand certificate on all nodes, or a fallback on this node
-      description: Does not revoke the certificate. Returns 404 unless the name is an on-demand name or has a fallback.
+      description: Does not revoke the certificate. Returns 404 unless the name is an on-demand name or, with `fallback`, has a fallback.
       requestBody:
         required: true
         content:
           application/json:
-            schema: {$ref: '#/components/schemas/RenewRequest'}
+            schema: {$ref: '#/components/schemas/DeleteCertificateRequest'}
             example: {name: example.com}
       responses:
         '200':
@@ -2317,6 +2317,14 @@ components:
       properties:
         answer: {$ref: "#/components/schemas/Connections", description: "The same content as without `?nodes=all`."}
         node: {type: "string", description: "Node name."}
+
+    DeleteCertificateRequest:
+      type: "object"
+      additionalProperties: false
+      required: ["name"]
+      properties:
+        fallback: {type: "boolean", description: "Delete only the fallback for the name, on this node."}
+        name: {type: "string", description: "An on-demand name, or the name of a fallback."}
 
     Difference:
       type: "object"

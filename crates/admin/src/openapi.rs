@@ -66,6 +66,7 @@ fn derive_schemas() -> Value {
         commands::bodies::AddBody,
         commands::bodies::BackendBody,
         commands::bodies::BanBody,
+        commands::bodies::DeleteCertificateBody,
         commands::bodies::DrainBody,
         commands::bodies::ForgetBody,
         commands::bodies::RemoveBody,

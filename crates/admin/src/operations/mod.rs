@@ -286,7 +286,7 @@ operations! {
 
     /// Delete an on-demand certificate on all nodes, or a fallback on this node
     DeleteCertificate(Command) -> Done: Change "/api/v1/certificates/delete"
-        { body: Some("RenewRequest") }
+        { body: Some("DeleteCertificateRequest") }
         |input| CommandKind::DeleteCertificate.parse_command(input.body);
 }
 

@@ -118,7 +118,11 @@ async fn name_keeps_its_certificate_until_acme_issues_one_or_it_is_deleted() {
     assert_eq!(status.acme.unwrap().placeholders, 0);
 
     let client = Client::new(server.address(9900).to_string().parse().unwrap(), None);
-    client.run_command(CommandKind::DeleteCertificate, &json!({ "name": "b.test" })).await.unwrap();
+    let (on_demand, fallback) =
+        (json!({ "name": "b.test" }), json!({ "name": "b.test", "fallback": true }));
+    client.run_command(CommandKind::DeleteCertificate, &on_demand).await.unwrap_err();
+    assert!(serves(&server, &ca, "b.test", &old).await);
+    client.run_command(CommandKind::DeleteCertificate, &fallback).await.unwrap();
     assert!(!serves(&server, &ca, "b.test", &old).await);
     drop(server);
     wait_until_released(host, state.path()).await;
@@ -150,5 +154,11 @@ async fn name_keeps_its_certificate_until_it_has_an_on_demand_one() {
     assert!(serves(&server, &ca, "a.test", &old).await);
     let managed = server.node.managed_certificates();
     managed.on_demand().install("a.test", Some(issued.certified_key()), u64::MAX);
+    assert!(serves(&server, &ca, "a.test", &issued).await);
+
+    // An operator who deletes the fallback too late must not lose its replacement.
+    let client = Client::new(server.address(9900).to_string().parse().unwrap(), None);
+    let fallback = json!({ "name": "a.test", "fallback": true });
+    client.run_command(CommandKind::DeleteCertificate, &fallback).await.unwrap_err();
     assert!(serves(&server, &ca, "a.test", &issued).await);
 }

@@ -145,3 +145,14 @@ pub(crate) struct RenewBody {
     /// The name of an ACME certificate.
     pub(super) name: String,
 }
+
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "DeleteCertificateRequest"))]
+#[serde(deny_unknown_fields)]
+pub(crate) struct DeleteCertificateBody {
+    /// An on-demand name, or the name of a fallback.
+    pub(super) name: String,
+    /// Delete only the fallback for the name, on this node.
+    #[serde(default)]
+    pub(super) fallback: bool,
+}

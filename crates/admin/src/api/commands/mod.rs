@@ -7,8 +7,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use bodies::{
-    AddBody, BackendBody, BanBody, DrainBody, ForgetBody, RemoveBody, RenewBody, UnbanBody,
-    WeightBody,
+    AddBody, BackendBody, BanBody, DeleteCertificateBody, DrainBody, ForgetBody, RemoveBody,
+    RenewBody, UnbanBody, WeightBody,
 };
 use ipnet::IpNet;
 use serde::de::DeserializeOwned;
@@ -83,6 +83,11 @@ pub enum Command {
     },
     /// Delete an on-demand name and its certificate.
     DeleteCertificate {
+        /// The name.
+        name: String,
+    },
+    /// Delete this node's fallback certificate for a name.
+    DeleteFallback {
         /// The name.
         name: String,
     },
@@ -224,7 +229,13 @@ impl CommandKind {
             }
             CommandKind::Renew => Ok(Command::Renew { name: parse_certificate_name(body)? }),
             CommandKind::DeleteCertificate => {
-                Ok(Command::DeleteCertificate { name: parse_certificate_name(body)? })
+                let body: DeleteCertificateBody = parse_body(body)?;
+                let name = normalize_certificate_name(&body.name);
+                if body.fallback {
+                    Ok(Command::DeleteFallback { name })
+                } else {
+                    Ok(Command::DeleteCertificate { name })
+                }
             }
             CommandKind::Forget => {
                 Ok(Command::Forget { node: parse_body::<ForgetBody>(body)?.node })

@@ -51,6 +51,9 @@ enum CertificatesCommand {
     Delete {
         /// An on-demand name, or the name of a fallback
         name: String,
+        /// Delete only the fallback for the name, on one node
+        #[arg(long)]
+        fallback: bool,
         #[command(flatten)]
         node: NodeArgs,
     },
@@ -67,8 +70,13 @@ pub(crate) fn run(args: &CertificatesArgs) -> Result<(), CliError> {
         Some(CertificatesCommand::Show { name, view }) => names::show(name, view),
         Some(CertificatesCommand::Order { names, view }) => names::order(names, view),
         Some(CertificatesCommand::Export(args)) => export::run(args),
-        Some(CertificatesCommand::Delete { name, node }) => {
-            run_command(node, CommandKind::DeleteCertificate, &json!({ "name": name }))
+        Some(CertificatesCommand::Delete { name, fallback, node }) => {
+            let mut body = json!({ "name": name });
+            // Earlier versions reject this field.
+            if *fallback {
+                body["fallback"] = json!(true);
+            }
+            run_command(node, CommandKind::DeleteCertificate, &body)
         }
         Some(CertificatesCommand::Renew { name, node }) => {
             run_command(node, CommandKind::Renew, &json!({ "name": name }))

@@ -69,9 +69,9 @@ fn command_event(command: &Command, file_plan: &Plan) -> Result<(EventKind, Stri
         Command::Unban { client } => (EventKind::ClientUnbanned, format_client(*client)),
         Command::Drain { selector, .. } => (EventKind::BackendDrained, backend(selector)?),
         Command::Forget { node } => (EventKind::NodeLeft, node.clone()),
-        Command::Renew { name } | Command::DeleteCertificate { name } => {
-            (EventKind::CertificatesRenewed, name.clone())
-        }
+        Command::Renew { name }
+        | Command::DeleteCertificate { name }
+        | Command::DeleteFallback { name } => (EventKind::CertificatesRenewed, name.clone()),
         Command::Undrain(selector) => (EventKind::BackendUndrained, backend(selector)?),
         Command::Add { selector, .. }
         | Command::Remove { selector, .. }
@@ -96,8 +96,9 @@ impl Commands {
             Command::Forget { node } => return self.forget_node(&node, kind).await,
             Command::Renew { name } => return self.renewals.renew_certificate(&name),
             Command::DeleteCertificate { name } => {
-                return self.renewals.delete_certificate(&name).await;
+                return self.renewals.delete_certificate(&name);
             }
+            Command::DeleteFallback { name } => return self.renewals.delete_fallback(&name).await,
             Command::Unban { client } => self.plan_unban(client)?,
             Command::Drain { selector, keep_last, close_connections } => {
                 let (selector, hosts) = (resolve(selector)?, self.node.member_hosts());

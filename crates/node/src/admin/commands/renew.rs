@@ -79,33 +79,33 @@ impl CertificateCommands {
         Ok(format!("{message}; `tidegate certificates` shows the result"))
     }
 
-    /// Deletes the on-demand name `name` without waiting for the peers, and this node's fallback
-    /// for that name.
-    pub(super) async fn delete_certificate(&self, name: &str) -> Result<String, CommandError> {
-        let (had_fallback, was_on_demand) =
-            (self.fallbacks.delete(name).await, self.acme.delete(name));
-        let mut results = Vec::new();
-        if was_on_demand {
-            let message = format!("the certificate for {name} is deleted");
-            self.report_accepted(&message);
-            results.push(format!(
-                "{message}; the next handshake orders a new one unless `ask` denies the name"
-            ));
-        }
-        if had_fallback {
-            let message =
-                format!("the fallback certificate for {name} is deleted on {}", self.name);
-            self.report_accepted(&message);
-            results.push(format!("{message}; in a cluster, repeat this command on each node"));
-        }
-        if results.is_empty() {
+    /// Deletes the on-demand name `name` without waiting for the peers.
+    pub(super) fn delete_certificate(&self, name: &str) -> Result<String, CommandError> {
+        if !self.acme.delete(name) {
             return Err(CommandError::NotFound(format!(
-                "`{}` is not an on-demand name and has no fallback; `tidegate certificates` shows the \
-                 names. Remove other certificates from the configuration",
+                "`{}` is not an on-demand name; `tidegate certificates` shows the names. Delete a \
+                 fallback with `--fallback`, and remove other certificates from the configuration",
                 printable(name, MAX_NAME_CHARS)
             )));
         }
-        Ok(results.join("; also, "))
+        let message = format!("the certificate for {name} is deleted");
+        self.report_accepted(&message);
+        Ok(format!("{message}; the next handshake orders a new one unless `ask` denies the name"))
+    }
+
+    /// Deletes this node's fallback for `name`. The on-demand name stays, because it may already
+    /// have the certificate that replaces the fallback.
+    pub(super) async fn delete_fallback(&self, name: &str) -> Result<String, CommandError> {
+        if !self.fallbacks.delete(name).await {
+            return Err(CommandError::NotFound(format!(
+                "`{}` has no fallback on {}; `tidegate certificates` shows the fallbacks",
+                printable(name, MAX_NAME_CHARS),
+                self.name
+            )));
+        }
+        let message = format!("the fallback certificate for {name} is deleted on {}", self.name);
+        self.report_accepted(&message);
+        Ok(format!("{message}; in a cluster, repeat this command on each node"))
     }
 
     /// Logs a command and emits its event. The event's subject is this node, so that it is not merged
