@@ -6,6 +6,8 @@ mod prefixes;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -29,8 +31,8 @@ const POLICY: SavePolicy = SavePolicy {
 /// Remembers how the latest rules name their users.
 pub(crate) struct UserNames {
     file: Arc<StateFile<CurrentUsers>>,
-    /// The coordinator of an apply checks shared rules, because every node must follow a revision.
-    is_shared: bool,
+    /// Whether the running rules come from a revision.
+    runs_revision: AtomicBool,
 }
 
 struct CurrentUsers(Mutex<Vec<RuleUsers>>);
@@ -41,7 +43,7 @@ impl UserNames {
         let saved = dir.as_ref().map(|dir| json::load(dir, &USER_PREFIXES)).unwrap_or_default();
         UserNames {
             file: StateFile::new(dir, POLICY, CurrentUsers(Mutex::new(saved))),
-            is_shared: boot_plan.cluster.as_ref().is_some_and(|cluster| cluster.shared_config),
+            runs_revision: AtomicBool::new(false),
         }
     }
 }
@@ -49,7 +51,10 @@ impl UserNames {
 impl Reloadable for Arc<UserNames> {
     fn prepare(&self, plan: &Plan, step: Prepare) -> Result<(), BootError> {
         let current = self.file.source().0.lock();
-        if step != Prepare::Validate || self.is_shared || current.is_empty() {
+        // The coordinator of an apply checks a revision, because every node must follow it. A node
+        // returns from a revision to its own file only in a rollback, which must not fail either.
+        let is_shared = plan.written.has_shared_rules() || self.runs_revision.load(Relaxed);
+        if step != Prepare::Validate || is_shared || current.is_empty() {
             return Ok(());
         }
         check(&current, &users_of(plan)).map_err(BootError::RenamedUsers)
@@ -57,6 +62,7 @@ impl Reloadable for Arc<UserNames> {
 
     fn reload<'a>(&'a self, plan: &'a Plan, step: Reload) -> Hook<'a> {
         if step == Reload::Release {
+            self.runs_revision.store(plan.written.has_shared_rules(), Relaxed);
             let (users, mut current) = (users_of(plan), self.file.source().0.lock());
             if *current != users {
                 *current = users;
@@ -92,5 +98,40 @@ impl StateSource for CurrentUsers {
 
     fn has_unmarked_changes(&self, _dir: &Path) -> bool {
         false
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn own_file_is_checked_before_the_first_apply() {
+        let dir = tempfile::tempdir().unwrap();
+        let load = |second_issuer: &str| {
+            let text = format!(
+                "
+state_dir: state
+cluster: {{ shared_config: true }}
+rules:
+  - listen: 8080
+    protocol: http
+    backends: ['10.0.0.1:80']
+    auth: {{ jwt: [{{ issuer: 'https://a.test', audience: api }}{second_issuer}] }}
+"
+            );
+            let text = tidegate_test_support::cluster::with_secret(&text);
+            let loaded = tidegate_config::parse(&text, "lb.yaml", dir.path());
+            loaded.unwrap_or_else(|errors| panic!("{errors}")).plan
+        };
+        let (running, edited) = (load(""), load(", { issuer: 'https://b.test', audience: api }"));
+        let names = Arc::new(UserNames::open(&running));
+        names.reload(&running, Reload::Release).await;
+        let result = names.prepare(&edited, Prepare::Validate);
+        assert!(matches!(result, Err(BootError::RenamedUsers(_))));
+
+        // The rollback of a first revision returns to the file.
+        names.runs_revision.store(true, Relaxed);
+        names.prepare(&edited, Prepare::Validate).unwrap();
     }
 }
