@@ -200,16 +200,11 @@ fn loss_cause(
 /// Warns if users may be counted under other names after the change, because a JWT issuer's prefix
 /// changes or `auth` has an entirely different source of users.
 fn renamed_users(old: &CountedLimit, new: &CountedLimit) -> Option<String> {
-    if let Some(source) = renamed_sources(old, new).next() {
-        let prefix = if source.prefix.is_empty() {
-            "`user_prefix: \"\"`"
-        } else {
-            "the previous prefix as `user_prefix`"
-        };
-        return Some(format!(
-            "usage counts restart from zero for the users of a JWT issuer, because the prefix of \
-             their names changes; to keep their names, set {prefix} on that issuer"
-        ));
+    // An accidental renaming is rejected before it takes effect, so this warning needs no hint.
+    if renamed_sources(old, new).next().is_some() {
+        return Some(
+            "usage counts restart from zero for the users whose `user_prefix` changes".to_owned(),
+        );
     }
     let has_other_users =
         !old.users.is_empty() && !new.users.is_empty() && old.users.is_disjoint(&new.users);
@@ -256,7 +251,7 @@ fn unmatched_overrides(old: &CountedLimit, new: &CountedLimit) -> Option<String>
     };
     Some(format!(
         "{subject} matching, because user names get another prefix; rewrite the keys of the \
-         overrides, or set `user_prefix`"
+         overrides"
     ))
 }
 
