@@ -57,6 +57,8 @@ pub struct CountingLimit {
     pub key: u64,
     /// Its window, or the time in which an empty bucket refills.
     pub period_secs: u64,
+    /// The longest period of the limit, its plans and its overrides.
+    pub max_period_secs: u64,
 }
 
 /// The match of a route, and the limits that count its requests.

@@ -110,7 +110,7 @@ impl PlanActivator {
         self.reloadables.reload(&plan, Reload::Load).await;
         // A starting node cannot reach its peers yet, and opens its transfers later.
         if self.usage_ids.node.phase.is_serving() {
-            self.usage_ids.open_everywhere(&self.rule_deps.usage_ids_for(&plan).transfers).await;
+            self.usage_ids.open_for_edit(&self.rule_deps.usage_ids_for(&plan).transfers).await;
         }
 
         // Connections in the accept queue of a closing listener are still served by its old rule.

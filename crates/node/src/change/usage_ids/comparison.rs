@@ -119,6 +119,7 @@ fn changed_routes(
 
 /// Pairs the rules that share an address. A new rule at another address gets the clients of its
 /// namesake, or else of a rule that has left its port, as when a node gets another IP address.
+/// The last resort is the only remaining rule with the same backends and routes.
 fn pair_rules(old: &[RuleLayout], new: &[RuleLayout]) -> BTreeSet<(Option<usize>, Option<usize>)> {
     let mut by_address: HashMap<_, _> =
         old.iter().map(|rule| (&rule.listen, rule.is_udp, &rule.name)).zip(0..).collect();
@@ -147,14 +148,33 @@ fn pair_rules(old: &[RuleLayout], new: &[RuleLayout]) -> BTreeSet<(Option<usize>
     // Namesakes come first, so that no other rule on their port takes their place.
     moved
         .sort_by_key(|after| candidates.iter().all(|before| old[*before].name != new[*after].name));
+    let mut remaining = Vec::new();
     for after in moved {
         let namesake =
             unpaired.iter().chain(&candidates).find(|before| old[**before].name == new[after].name);
         let on_port = || unpaired.iter().find(|before| port(&old[**before]) == port(&new[after]));
-        let before = namesake.or_else(on_port).copied();
+        let Some(before) = namesake.or_else(on_port).copied() else {
+            remaining.push(after);
+            continue;
+        };
+        unpaired.remove(&before);
+        pairs.insert((Some(before), Some(after)));
+    }
+    // A rule without a `name` is named after its address, so another port also renames it.
+    for after in remaining {
+        let mut copies =
+            unpaired.iter().filter(|before| has_same_routing(&old[**before], &new[after]));
+        let before = match (copies.next(), copies.next()) {
+            (Some(before), None) => Some(*before),
+            _ => None,
+        };
         unpaired.retain(|other| Some(*other) != before);
         pairs.insert((before, Some(after)));
     }
     pairs.extend(unpaired.into_iter().map(|before| (Some(before), None)));
     pairs
+}
+
+fn has_same_routing(old: &RuleLayout, new: &RuleLayout) -> bool {
+    old.is_udp == new.is_udp && old.backends == new.backends && old.routes == new.routes
 }

@@ -38,7 +38,7 @@ pub(super) fn remember(
         });
         routes.push(RouteLayout { limits: counting.collect(), ..route.clone() });
     }
-    let period_secs = limits.iter().map(|limit| limit.period_secs).max().unwrap_or(0);
+    let period_secs = limits.iter().map(|limit| limit.max_period_secs).max().unwrap_or(0);
     let (name, listen) = (rule.name.clone(), rule.listen.clone());
     let rule = RuleLayout { name, listen, limits, routes, ..*rule };
     let expires_ms = unix_ms.saturating_add(period_secs.saturating_mul(1000));

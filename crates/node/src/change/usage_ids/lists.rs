@@ -1,10 +1,11 @@
 //! Describes the lists of rate limits in a configuration.
 
 use std::slice;
+use std::sync::Arc;
 
 use tidegate_base::common::{LimitId, stable_hash};
 use tidegate_limits::request_limits::{
-    RequestLimitPlan, counter_name, key_name, period_secs, stable_id,
+    OverridePlan, RequestLimitPlan, counter_name, key_name, period_secs, stable_id,
 };
 use tidegate_limits::usage_ids::ListTraits;
 use tidegate_limits::usage_layout::CountingLimit;
@@ -42,13 +43,18 @@ impl List<'_> {
 pub(super) fn lists_of(rule: &RuleSpec) -> Vec<List<'_>> {
     let mut lists = Vec::from_iter(connection_list(rule));
     let Some(http) = &rule.http else { return lists };
-    lists.extend(request_list(&http.rate_limits, || place(rule, "", &RouteMatch::default())));
+    lists.extend(request_list(&http.rate_limits, &http.quotas.overrides, || {
+        place(rule, "", &RouteMatch::default())
+    }));
     for route in &http.routes {
-        lists.extend(request_list(&route.rate_limits, || route_place(rule, route)));
+        lists.extend(request_list(&route.rate_limits, &route.quotas.overrides, || {
+            route_place(rule, route)
+        }));
     }
     for shared in &http.shared_limits {
         let name = shared.plan.name.rsplit('#').next().unwrap_or_default();
-        lists.extend(request_list(slice::from_ref(&shared.plan), || {
+        let overrides = slice::from_ref(&shared.overrides);
+        lists.extend(request_list(slice::from_ref(&shared.plan), overrides, || {
             // A shared limit has no clients of its own.
             let traits = place(rule, &format!("#{name}"), &RouteMatch::default());
             ListTraits { clients: traits.clients ^ traits.name, ..traits }
@@ -84,16 +90,19 @@ fn connection_list(rule: &RuleSpec) -> Option<List<'_>> {
 }
 
 /// Returns `None` if there are no `plans`. Most routes have none, so `place` is computed on demand.
-fn request_list(
-    plans: &[RequestLimitPlan],
+fn request_list<'a>(
+    plans: &'a [RequestLimitPlan],
+    overrides: &[Option<Arc<OverridePlan>>],
     place: impl FnOnce() -> ListTraits,
-) -> Option<List<'_>> {
+) -> Option<List<'a>> {
     let configured = plans.first()?.limit.id;
     let quotas =
         plans.iter().map(|plan| format!("{} {}", key_name(plan), quota_text(plan.limit.algorithm)));
     let keys = hash_set(plans.iter().map(key_name));
-    let limits =
-        plans.iter().map(|plan| counting_limit(configured, &plan.limit, &counter_name(plan)));
+    let limits = plans.iter().enumerate().map(|(index, plan)| CountingLimit {
+        max_period_secs: max_period_secs(plan, overrides.get(index).and_then(Option::as_deref)),
+        ..counting_limit(configured, &plan.limit, &counter_name(plan))
+    });
     Some(List {
         configured,
         traits: ListTraits { keys, quotas: hash_set(quotas), ..place() },
@@ -109,7 +118,18 @@ fn counting_limit(list: LimitId, limit: &LimitPlan, key: &str) -> CountingLimit 
         id: limit.id,
         key: stable_hash(limit.ipv6_prefix.into(), key.as_bytes()),
         period_secs: period_secs(limit.algorithm),
+        max_period_secs: period_secs(limit.algorithm),
     }
+}
+
+/// The longest period of `limit`, its plans and its `overrides`.
+fn max_period_secs(limit: &RequestLimitPlan, overrides: Option<&OverridePlan>) -> u64 {
+    let of_plans = limit.plans.iter().flat_map(|plans| &plans.quotas).map(|(_, quota)| quota);
+    let keys = overrides.into_iter().flat_map(|plan| plan.inline.iter().chain(&plan.from_file));
+    let quotas = of_plans.chain(keys.map(|key| &key.quota)).flatten();
+    quotas
+        .map(|quota| period_secs(quota.algorithm))
+        .fold(period_secs(limit.limit.algorithm), u64::max)
 }
 
 fn route_place(rule: &RuleSpec, route: &RoutePlan) -> ListTraits {

@@ -34,6 +34,8 @@ const REPORT_DELAY: Duration = Duration::from_millis(100);
 const ESTABLISHED_AFTER: Duration = Duration::from_secs(600);
 /// A query must not exceed 4 KiB.
 const MAX_ITEMS_PER_QUERY: usize = 40;
+/// Maximum number of rules whose ended transfers a node remembers.
+const MAX_ENDED_RULES: usize = 1024;
 
 /// The response to [`PeerQuery::UsageTransfers`]. The field names are a wire format.
 #[derive(Serialize, Deserialize)]
@@ -41,6 +43,8 @@ pub(crate) struct TransferStatus {
     /// The digests of the node's rules.
     rules: BTreeSet<u64>,
     open: BTreeSet<UsageTransfer>,
+    /// The digests of the rules whose transfers have recently ended.
+    ended: BTreeSet<u64>,
     is_established: bool,
 }
 
@@ -55,15 +59,30 @@ struct Survey {
 
 impl UsageIdSync {
     pub(crate) fn transfer_status(&self) -> TransferStatus {
+        let ended = self.ended_rules.lock().iter().copied().collect();
         TransferStatus {
+            ended,
             rules: self.layout().rules.iter().map(rule_digest).collect(),
             open: self.open_transfers.borrow().keys().copied().collect(),
             is_established: time::now() >= self.node.phase.started + ESTABLISHED_AFTER,
         }
     }
 
-    /// Opens `transfers` on all nodes. Call it before any request counts under their targets.
-    pub(crate) async fn open_everywhere(&self, transfers: &[UsageTransfer]) {
+    /// Opens the `transfers` of an edit, except for those that the cluster has completed without this
+    /// node. Call it before any request counts under their targets.
+    pub(crate) async fn open_for_edit(&self, transfers: &[UsageTransfer]) {
+        if transfers.is_empty() || self.node.cluster.is_none() {
+            return;
+        }
+        let peers = self.survey().await.peers;
+        let mut transfers = transfers.to_vec();
+        // The source of a completed transfer has counted other requests since then.
+        transfers.retain(|transfer| !has_ended(&peers, transfer.rule));
+        self.open_everywhere(&transfers).await;
+    }
+
+    /// Opens `transfers` on all nodes.
+    async fn open_everywhere(&self, transfers: &[UsageTransfer]) {
         if self.node.cluster.is_none() {
             return;
         }
@@ -74,6 +93,8 @@ impl UsageIdSync {
     }
 
     pub(crate) fn open_here(&self, transfers: &[UsageTransfer]) {
+        let rules = BTreeSet::from_iter(transfers.iter().map(|transfer| transfer.rule));
+        self.ended_rules.lock().retain(|rule| !rules.contains(rule));
         self.update(|open| {
             for transfer in transfers {
                 open.entry(*transfer).or_insert_with(time::now);
@@ -84,6 +105,12 @@ impl UsageIdSync {
     /// Ends the transfers from the `rules` with these digests.
     pub(crate) fn end_here(&self, rules: &[u64]) {
         self.update(|open| open.retain(|transfer, _| !rules.contains(&transfer.rule)));
+        let mut ended = self.ended_rules.lock();
+        ended.retain(|rule| !rules.contains(rule));
+        // The transfers of unrelated edits share the digest 0.
+        ended.extend(rules.iter().filter(|rule| **rule != 0));
+        let excess = ended.len().saturating_sub(MAX_ENDED_RULES);
+        ended.drain(..excess);
     }
 
     /// Opens the transfers of a process that has started with an edited file.
@@ -114,6 +141,7 @@ impl UsageIdSync {
         for (transfer, since) in open {
             let is_needed = runs(&nodes, transfer.rule);
             if has_incapable_peer
+                || has_ended(&nodes, transfer.rule)
                 || time::now() >= since + MAX_OPEN_TIME
                 || !is_needed && !has_silent_peer
             {
@@ -169,6 +197,11 @@ fn runs(nodes: &[TransferStatus], rule: u64) -> bool {
     nodes.iter().any(|node| node.rules.contains(&rule))
 }
 
+/// Whether any node has ended the transfers from `rule`, and has not returned to that rule.
+fn has_ended(nodes: &[TransferStatus], rule: u64) -> bool {
+    nodes.iter().any(|node| node.ended.contains(&rule) && !node.rules.contains(&rule))
+}
+
 async fn poll(
     sync: Weak<UsageIdSync>,
     mut open: watch::Receiver<BTreeMap<UsageTransfer, Instant>>,
@@ -182,5 +215,23 @@ async fn poll(
         if !sync.node.phase.is_superseded() {
             sync.review_transfers().await;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn transfer_stays_ended_until_the_peers_return_to_its_rule() {
+        let node = |rule: u64, ended: &[u64]| TransferStatus {
+            rules: BTreeSet::from([rule]),
+            open: BTreeSet::new(),
+            ended: ended.iter().copied().collect(),
+            is_established: true,
+        };
+        assert!(!has_ended(&[node(2, &[]), node(2, &[])], 1), "the last node of a rollout");
+        assert!(has_ended(&[node(2, &[1]), node(1, &[])], 1), "a late node");
+        assert!(!has_ended(&[node(1, &[1, 2]), node(1, &[1, 2])], 1), "an edit after its rollback");
     }
 }

@@ -1,9 +1,10 @@
 //! Compares the node's IDs with those of its peers, and rebuilds its limiters if it adopts others.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tidegate_base::common::time;
 use tidegate_cluster::{CallError, Cluster, MemberView};
 use tidegate_limits::usage_layout::{UsageLayout, UsageTransfer};
@@ -33,6 +34,8 @@ pub(crate) struct UsageIdSync {
     pub(crate) snapshots: Arc<SnapshotPublisher>,
     /// Each open transfer, with the time at which this node learned of it.
     pub(crate) open_transfers: watch::Sender<BTreeMap<UsageTransfer, Instant>>,
+    /// The digests of the rules whose transfers have ended and not opened again, oldest first.
+    pub(crate) ended_rules: Mutex<VecDeque<u64>>,
 }
 
 impl UsageIdSync {

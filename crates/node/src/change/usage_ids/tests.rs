@@ -109,6 +109,34 @@ fn edit_rule(before: &str, after: &str) -> (UsageIds, UsageIds) {
 }
 
 #[test]
+fn unnamed_rule_keeps_its_ids_on_another_port() {
+    let rule = |port: u16, backend: &str| {
+        let limit = "rate_limit: { limit: 5, window: 1d }";
+        format!("listen: {port}, routes: [{{ name: api, backends: ['{backend}:1'], {limit} }}]")
+    };
+    for (backend, expected) in [("a", Some(0)), ("other", None)] {
+        let (old, new) = edit_rule(&rule(8080, "a"), &rule(8081, backend));
+        assert_eq!(origins(&old, &new), [expected], "{backend}");
+    }
+}
+
+#[test]
+fn split_copies_a_short_limit_only_if_an_override_has_a_long_window() {
+    for (window, expected) in [("1d", 1), ("30s", 0)] {
+        let rest = format!(
+            "backends: ['a:1'], rate_limit: {{ key: 'header:X-Api-Key', limit: 5, window: 10s, \
+             overrides: {{ gold: {{ limit: 9, window: {window} }} }} }}"
+        );
+        let (old, new) = edit_rule(
+            &format!("listen: 8080, routes: [{{ {rest} }}]"),
+            &format!("listen: 8080, routes: [{{ match: {{ path: /a }}, {rest} }}, {{ {rest} }}]"),
+        );
+        assert!(old.transfers.is_empty());
+        assert_eq!(new.transfers.len(), expected, "{window}");
+    }
+}
+
+#[test]
 fn client_route_gives_usage_to_the_default_route_only_if_it_loses_an_entry() {
     let rule = |clients: &str| {
         let rest = "backends: ['a:1'], rate_limit: { limit: 5, window: 1d }";

@@ -79,7 +79,7 @@ pub(super) fn follow_requests(
 }
 
 fn is_long(limit: &CountingLimit) -> bool {
-    limit.period_secs > MAX_SHORT_PERIOD_SECS
+    limit.max_period_secs > MAX_SHORT_PERIOD_SECS
 }
 
 /// Pairs the limits of a list with those of its namesake, if another list has taken the namesake's
