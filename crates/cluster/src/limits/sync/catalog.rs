@@ -34,7 +34,7 @@ impl LimitSync {
             self.tables.copy_renamed_tiers(now, levels);
         }
         for open in levels.take_open_transfers() {
-            if let Some(owners) = self.tables.set_open_transfers(now, open) {
+            if let Some(owners) = self.tables.set_open_transfers(now, open, levels) {
                 self.reassign_keys(now, owners);
                 // A source that this node lacks can have tiers.
                 self.refresh_families(now);

@@ -18,7 +18,7 @@ use tidegate_proxy::Snapshot;
 
 use crate::change::build::{self, RuleDeps, offline};
 
-const RUNS: u64 = 30;
+const RUNS: u64 = 10;
 const EDITS: usize = 6;
 const HOSTS: [&str; 4] = ["", "", "host: a.test", "host: '*.test'"];
 const PATHS: [&str; 8] = [

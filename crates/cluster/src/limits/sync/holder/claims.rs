@@ -277,7 +277,8 @@ impl Holder {
         let spec = cx.levels.limit_spec(limit, cx.tables.started_at());
         Some(ClaimedLimit {
             meter: spec.map(|spec| spec.meter).or_else(|| cx.tables.meter(limit, cx.levels))?,
-            is_removed: spec.is_none(),
+            // The requests in flight during an edit must still count, because the target inherits them.
+            is_removed: spec.is_none() && !cx.tables.is_source(limit),
             is_leased: cx.levels.lease_sizes(limit).is_some(),
             has_plans: cx.tables.plan_tiers(limit).is_some(),
         })

@@ -87,7 +87,12 @@ impl OwnerTables {
         &mut self,
         now: Instant,
         open: BTreeSet<(LimitId, LimitId)>,
+        levels: &dyn LevelSink,
     ) -> Option<Owners> {
+        // If the edit removes a source, only its table describes it in the last claims.
+        for (source, _) in &open {
+            self.ensure_table(now, *source, None, levels);
+        }
         let mut ended: BTreeMap<LimitId, Vec<LimitId>> = BTreeMap::new();
         for (from, to) in self.transfers.by_source.difference(&open) {
             let [from, to] = [from, to].map(|limit| self.resolve_limit_id(limit.0));
@@ -109,6 +114,11 @@ impl OwnerTables {
     /// Whether ended transfers have usage left to copy.
     pub(in crate::limits::sync) fn has_pending_transfers(&self) -> bool {
         !self.transfers.pending.is_empty()
+    }
+
+    /// Whether another limit is taking over the requests of `limit`.
+    pub(in crate::limits::sync) fn is_source(&self, limit: LimitId) -> bool {
+        !self.open_with(&self.transfers.by_source, limit).is_empty()
     }
 
     /// The limits whose requests `limit` is taking over.
