@@ -119,7 +119,7 @@ fn changed_routes(
 
 /// Pairs the rules that share an address. A new rule at another address gets the clients of its
 /// namesake, or else of a rule that has left its port, as when a node gets another IP address.
-/// The last resort is the only remaining rule with the same backends and routes.
+/// For an unnamed rule, the last resort is the only remaining rule with the same backends and routes.
 fn pair_rules(old: &[RuleLayout], new: &[RuleLayout]) -> BTreeSet<(Option<usize>, Option<usize>)> {
     let mut by_address: HashMap<_, _> =
         old.iter().map(|rule| (&rule.listen, rule.is_udp, &rule.name)).zip(0..).collect();
@@ -163,7 +163,7 @@ fn pair_rules(old: &[RuleLayout], new: &[RuleLayout]) -> BTreeSet<(Option<usize>
     // A rule without a `name` is named after its address, so another port also renames it.
     for after in remaining {
         let mut copies =
-            unpaired.iter().filter(|before| has_same_routing(&old[**before], &new[after]));
+            unpaired.iter().filter(|before| is_unnamed_copy(&old[**before], &new[after]));
         let before = match (copies.next(), copies.next()) {
             (Some(before), None) => Some(*before),
             _ => None,
@@ -175,6 +175,10 @@ fn pair_rules(old: &[RuleLayout], new: &[RuleLayout]) -> BTreeSet<(Option<usize>
     pairs
 }
 
-fn has_same_routing(old: &RuleLayout, new: &RuleLayout) -> bool {
-    old.is_udp == new.is_udp && old.backends == new.backends && old.routes == new.routes
+fn is_unnamed_copy(old: &RuleLayout, new: &RuleLayout) -> bool {
+    let is_unnamed = |rule: &RuleLayout| rule.name.starts_with(':');
+    (is_unnamed(old) || is_unnamed(new))
+        && old.is_udp == new.is_udp
+        && old.backends == new.backends
+        && old.routes == new.routes
 }
