@@ -34,8 +34,8 @@ const REPORT_DELAY: Duration = Duration::from_millis(100);
 const ESTABLISHED_AFTER: Duration = Duration::from_secs(600);
 /// A query must not exceed 4 KiB.
 const MAX_ITEMS_PER_QUERY: usize = 40;
-/// Maximum number of rules whose ended transfers a node remembers.
-const MAX_ENDED_RULES: usize = 1024;
+/// Maximum number of ended transfers that a node remembers.
+const MAX_ENDED_TRANSFERS: usize = 1024;
 
 /// The response to [`PeerQuery::UsageTransfers`]. The field names are a wire format.
 #[derive(Serialize, Deserialize)]
@@ -43,7 +43,7 @@ pub(crate) struct TransferStatus {
     /// The digests of the node's rules.
     rules: BTreeSet<u64>,
     open: BTreeSet<UsageTransfer>,
-    /// The digests of the rules whose transfers have recently ended.
+    /// The digests of the transfers that have recently ended.
     ended: BTreeSet<u64>,
     is_established: bool,
 }
@@ -59,7 +59,7 @@ struct Survey {
 
 impl UsageIdSync {
     pub(crate) fn transfer_status(&self) -> TransferStatus {
-        let ended = self.ended_rules.lock().iter().copied().collect();
+        let ended = self.ended_transfers.lock().iter().copied().collect();
         TransferStatus {
             ended,
             rules: self.layout().rules.iter().map(rule_digest).collect(),
@@ -77,7 +77,7 @@ impl UsageIdSync {
         let peers = self.survey().await.peers;
         let mut transfers = transfers.to_vec();
         // The source of a completed transfer has counted other requests since then.
-        transfers.retain(|transfer| !has_ended(&peers, transfer.rule));
+        transfers.retain(|transfer| !has_ended(&peers, transfer));
         self.open_everywhere(&transfers).await;
     }
 
@@ -93,8 +93,8 @@ impl UsageIdSync {
     }
 
     pub(crate) fn open_here(&self, transfers: &[UsageTransfer]) {
-        let rules = BTreeSet::from_iter(transfers.iter().map(|transfer| transfer.rule));
-        self.ended_rules.lock().retain(|rule| !rules.contains(rule));
+        let digests = BTreeSet::from_iter(transfers.iter().map(transfer_digest));
+        self.ended_transfers.lock().retain(|digest| !digests.contains(digest));
         self.update(|open| {
             for transfer in transfers {
                 open.entry(*transfer).or_insert_with(time::now);
@@ -104,12 +104,18 @@ impl UsageIdSync {
 
     /// Ends the transfers from the `rules` with these digests.
     pub(crate) fn end_here(&self, rules: &[u64]) {
-        self.update(|open| open.retain(|transfer, _| !rules.contains(&transfer.rule)));
-        let mut ended = self.ended_rules.lock();
-        ended.retain(|rule| !rules.contains(rule));
-        // The transfers of unrelated edits share the digest 0.
-        ended.extend(rules.iter().filter(|rule| **rule != 0));
-        let excess = ended.len().saturating_sub(MAX_ENDED_RULES);
+        let mut digests = Vec::new();
+        self.update(|open| {
+            for (transfer, _) in open.extract_if(.., |transfer, _| rules.contains(&transfer.rule)) {
+                // The rule digest 0 cannot show that a node has returned to the rule.
+                if transfer.rule != 0 {
+                    digests.push(transfer_digest(&transfer));
+                }
+            }
+        });
+        let mut ended = self.ended_transfers.lock();
+        ended.extend(digests);
+        let excess = ended.len().saturating_sub(MAX_ENDED_TRANSFERS);
         ended.drain(..excess);
     }
 
@@ -124,7 +130,7 @@ impl UsageIdSync {
         let is_complete = peers.iter().any(|peer| peer.is_established && peer.rules == own.rules)
             && !transfers.iter().any(|transfer| runs(&peers, transfer.rule));
         if !is_complete {
-            self.open_everywhere(transfers).await;
+            self.open_for_edit(transfers).await;
             self.review_transfers().await;
         }
     }
@@ -141,7 +147,7 @@ impl UsageIdSync {
         for (transfer, since) in open {
             let is_needed = runs(&nodes, transfer.rule);
             if has_incapable_peer
-                || has_ended(&nodes, transfer.rule)
+                || has_ended(&nodes, &transfer)
                 || time::now() >= since + MAX_OPEN_TIME
                 || !is_needed && !has_silent_peer
             {
@@ -197,9 +203,15 @@ fn runs(nodes: &[TransferStatus], rule: u64) -> bool {
     nodes.iter().any(|node| node.rules.contains(&rule))
 }
 
-/// Whether any node has ended the transfers from `rule`, and has not returned to that rule.
-fn has_ended(nodes: &[TransferStatus], rule: u64) -> bool {
-    nodes.iter().any(|node| node.ended.contains(&rule) && !node.rules.contains(&rule))
+/// Whether any node has ended `transfer`, and has not returned to its rule.
+fn has_ended(nodes: &[TransferStatus], transfer: &UsageTransfer) -> bool {
+    let digest = transfer_digest(transfer);
+    nodes.iter().any(|node| node.ended.contains(&digest) && !node.rules.contains(&transfer.rule))
+}
+
+/// Distinguishes the transfers of different edits of one rule.
+fn transfer_digest(transfer: &UsageTransfer) -> u64 {
+    transfer.from.0 ^ transfer.to.0.rotate_left(1) ^ transfer.rule.rotate_left(2)
 }
 
 async fn poll(
@@ -220,18 +232,29 @@ async fn poll(
 
 #[cfg(test)]
 mod tests {
+    use tidegate_base::common::LimitId;
+
     use super::*;
 
     #[test]
     fn transfer_stays_ended_until_the_peers_return_to_its_rule() {
+        let transfer =
+            |rule: u64, to: u64| UsageTransfer { rule, from: LimitId(7), to: LimitId(to) };
         let node = |rule: u64, ended: &[u64]| TransferStatus {
             rules: BTreeSet::from([rule]),
             open: BTreeSet::new(),
-            ended: ended.iter().copied().collect(),
+            ended: ended.iter().map(|rule| transfer_digest(&transfer(*rule, 8))).collect(),
             is_established: true,
         };
-        assert!(!has_ended(&[node(2, &[]), node(2, &[])], 1), "the last node of a rollout");
-        assert!(has_ended(&[node(2, &[1]), node(1, &[])], 1), "a late node");
-        assert!(!has_ended(&[node(1, &[1, 2]), node(1, &[1, 2])], 1), "an edit after its rollback");
+        assert!(
+            !has_ended(&[node(2, &[]), node(2, &[])], &transfer(1, 8)),
+            "the last node of a rollout"
+        );
+        assert!(has_ended(&[node(2, &[1]), node(1, &[])], &transfer(1, 8)), "a late node");
+        assert!(
+            !has_ended(&[node(1, &[1, 2]), node(1, &[1, 2])], &transfer(1, 8)),
+            "an edit after its rollback"
+        );
+        assert!(!has_ended(&[node(2, &[1]), node(1, &[])], &transfer(1, 9)), "another edit");
     }
 }

@@ -34,8 +34,8 @@ pub(crate) struct UsageIdSync {
     pub(crate) snapshots: Arc<SnapshotPublisher>,
     /// Each open transfer, with the time at which this node learned of it.
     pub(crate) open_transfers: watch::Sender<BTreeMap<UsageTransfer, Instant>>,
-    /// The digests of the rules whose transfers have ended and not opened again, oldest first.
-    pub(crate) ended_rules: Mutex<VecDeque<u64>>,
+    /// The digests of the transfers that have ended and not opened again, oldest first.
+    pub(crate) ended_transfers: Mutex<VecDeque<u64>>,
 }
 
 impl UsageIdSync {
