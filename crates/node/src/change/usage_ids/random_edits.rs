@@ -283,3 +283,10 @@ async fn no_request_gains_quota_and_other_limits_keep_exactly_their_usage() {
         Err(_) => assert!((0..RUNS).map(|seed| run(seed, &requests)).sum::<usize>() > 0),
     }
 }
+
+#[tokio::test]
+#[ignore = "makes 120 more edits"]
+async fn more_random_edits_keep_usage() {
+    let requests = all_requests();
+    assert!((RUNS..3 * RUNS).map(|seed| run(seed, &requests)).sum::<usize>() > 0);
+}

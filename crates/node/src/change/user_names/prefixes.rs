@@ -46,7 +46,7 @@ pub(super) fn users_of(plan: &Plan) -> Vec<RuleUsers> {
             }
         }
         if !sources.is_empty() {
-            let listen = rule.listen.iter().copied().collect();
+            let listen = rule.listen.to_vec();
             rules.push(RuleUsers { rule: rule.name.to_string(), listen, sources });
         }
     }
