@@ -95,7 +95,7 @@ impl Serving {
             limiters: core.rule_deps.limiters.clone(),
             snapshots: snapshots.clone(),
             open_transfers: Default::default(),
-            ended_rules: Default::default(),
+            ended_transfers: Default::default(),
         });
         let override_updates = Arc::new(OverrideUpdates::new(
             core.node.config.clone(),
