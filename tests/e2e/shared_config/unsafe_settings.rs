@@ -8,7 +8,7 @@ use tidegate_cluster::replication::Digest;
 use super::site::{Member, REQUIREMENTS, Site, rules};
 use crate::harness::{acquire_permit, load};
 
-const STATED: &str = " access: { allow: [0.0.0.0/0] },";
+const STATED: &str = " access: { allow: [0.0.0.0/0, '::/0'] },";
 const ROUTES: &str = "    routes:
       - { match: { path_prefix: /admin }, backends: ['10.0.0.254:82'], access: { allow: [192.0.2.1] } }
       - { match: { path_regex: 'php$' }, backends: ['10.0.0.254:82'] }
