@@ -176,7 +176,9 @@ fn pair_rules(old: &[RuleLayout], new: &[RuleLayout]) -> BTreeSet<(Option<usize>
 }
 
 fn is_unnamed_copy(old: &RuleLayout, new: &RuleLayout) -> bool {
-    let is_unnamed = |rule: &RuleLayout| rule.name.starts_with(':');
+    let is_unnamed = |rule: &RuleLayout| {
+        rule.listen.first().is_some_and(|(_, port, _)| rule.name.contains(&format!(":{port}")))
+    };
     (is_unnamed(old) || is_unnamed(new))
         && old.is_udp == new.is_udp
         && old.backends == new.backends
