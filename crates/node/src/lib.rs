@@ -28,6 +28,7 @@ mod overrides;
 mod peers;
 mod pool_group;
 pub mod services;
+mod sign_in;
 mod state;
 mod storage;
 

@@ -32,14 +32,15 @@ use crate::lifecycle::boot_error::BootError;
 use crate::lifecycle::upgrade::{CommandGate, Takeover};
 use crate::listeners::Listeners;
 use crate::peers::peer_calls::PeerClient;
-use crate::peers::{peer_channels, sessions};
+use crate::peers::peer_channels;
 use crate::services::cache::{self, PeerListener};
 use crate::services::gossip_keys::KeyStore;
 use crate::services::memory::{MemoryMonitor, MemorySource};
 use crate::services::readiness::{begin_wait, claim_state};
+use crate::sign_in;
 use crate::state::{ActiveConfig, NodeHandles, Phase, Ticks};
 use crate::storage::default_dir;
-use crate::storage::state_owner::Predecessor;
+use crate::admission::Predecessor;
 
 /// The sockets and channels that no task reads yet.
 pub(super) struct Inputs {
@@ -121,7 +122,7 @@ pub(super) async fn assemble(
             rule_deps
                 .cookie_keys
                 .publish_with_retired(keys.keyring.roots(), keys.keyring.retired());
-            sessions::install_keys(&rule_deps.sessions.keys, &keys.keyring);
+            sign_in::install_keys(&rule_deps.sessions.keys, &keys.keyring);
             cache::install_keys(&rule_deps.caches, &keys.keyring, &plan.label);
         }
     }

@@ -7,4 +7,3 @@ pub(crate) mod large_responses;
 pub(crate) mod peer_calls;
 pub(crate) mod peer_channels;
 pub(crate) mod seeds;
-pub(crate) mod sessions;

@@ -43,7 +43,7 @@ pub(crate) use self::lifecycle::{
     Drain, Hook, Prepare, Reload, Reloadable, Reloadables, Service, Services, Startup, Upgrade,
     UpgradeCheck, done,
 };
-use crate::peers::sessions::saved::SavedSession;
+use crate::sign_in::saved::SavedSession;
 use certificate_fallbacks::SavedCertificate;
 use discovery::EmptyServices;
 use floating_ips::InheritedAddress;

@@ -9,7 +9,6 @@ use super::serving::Serving;
 use super::stores::Stores;
 use crate::admin::tail::TailService;
 use crate::peers::seeds::Seeds;
-use crate::peers::sessions::{SessionService, StandaloneSecret};
 use crate::services::acme::AcmeService;
 use crate::services::active_backends::{ActiveBackendDeps, ActiveBackends};
 use crate::services::attendance::{Attendance, AttendanceDeps};
@@ -26,6 +25,7 @@ use crate::services::purges::PurgeService;
 use crate::services::quic::QuicResets;
 use crate::services::readiness::SurveyService;
 use crate::services::webhooks::Notifier;
+use crate::sign_in::{SessionService, StandaloneSecret};
 use crate::storage::state_owner::OwnerService;
 
 pub(crate) struct Features {

@@ -15,7 +15,6 @@ use crate::change::moved_pools::LayoutStore;
 use crate::change::shared_config::SharedConfig;
 use crate::lifecycle::boot_error::BootError;
 use crate::peers::peer_channels::PeerChannels;
-use crate::peers::sessions;
 use crate::services::acme::Acme;
 use crate::services::credential_files::RevocationLog;
 use crate::services::credentials::CredentialStore;
@@ -29,6 +28,7 @@ use crate::services::maintenance::Maintenance;
 use crate::services::purges::PurgeStore;
 use crate::services::span_export::SpanExport;
 use crate::services::standalone_usage::StandaloneUsage;
+use crate::sign_in;
 use crate::storage::state_file::StateFile;
 use crate::storage::state_owner::StateOwner;
 

@@ -17,8 +17,8 @@ use super::saved::{SAVE_TIMEOUT, SavedKeys};
 use super::store::KeyStore;
 use super::{CONCURRENT_CHANGE, LOG_TARGET};
 use crate::peers::peer_channels::PeerChannels;
-use crate::peers::sessions::install_keys;
 use crate::services::{Drain, Hook, LoadedState, Service, Startup, UpgradeCheck, done};
+use crate::sign_in::install_keys;
 use crate::state::{NodeHandles, Tasks};
 use crate::storage::state_file::StateFile;
 

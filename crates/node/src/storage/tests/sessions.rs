@@ -17,9 +17,9 @@ use super::fixture::{Fixture, assert_complete};
 use super::idle_node::{IdleNode, run_step, runtime};
 use super::keys::assert_rotated;
 use crate::fixtures;
-use crate::peers::sessions::saved::SavedSession;
-use crate::peers::sessions::{SessionService, StandaloneSecret, install_keys};
 use crate::services::{InheritedState, Reload, Reloadable as _, Service as _, Startup};
+use crate::sign_in::saved::SavedSession;
+use crate::sign_in::{SessionService, StandaloneSecret, install_keys};
 use crate::state::{ActiveConfig, NodeHandles, Phase};
 
 const HOST: &str = "tools.test";
