@@ -15,6 +15,7 @@
 #![recursion_limit = "256"]
 
 pub mod admin;
+mod admission;
 pub mod backup;
 mod change;
 mod events;
@@ -33,6 +34,7 @@ mod state;
 mod storage;
 
 pub use admin::explain::explain_offline;
+pub use admission::{INVITED_MARKER, reencode_restore_marker};
 pub use change::reload::ReloadOutcome;
 pub use change::shared_config::{SharedConfigError, revision_store, with_stored_rules};
 pub use instance::Node;
@@ -49,4 +51,3 @@ pub use services::jwt_keys::probe_oidc_client;
 pub use services::memory::{MemorySample, MemorySource};
 pub use storage::default_dir::essential_state;
 pub use storage::registry;
-pub use storage::state_owner::{INVITED_MARKER, reencode_restore_marker};

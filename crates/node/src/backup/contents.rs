@@ -21,10 +21,10 @@ use super::manifest::{
     CREDENTIALS_DIR, FILES_DIR, Manifest, OVERRIDES, SECRETS_DIR, SETTINGS, STATE_DIR, Secret,
     USAGE_DIR,
 };
+use crate::admission::Origin;
 use crate::change::usage_ids::derived_salt;
 use crate::storage::registry::{CREDENTIALS, NODE_STATE, OWNER, USAGE};
 use crate::storage::state_file::create_dir;
-use crate::storage::state_owner::Origin;
 
 const UNEXPECTED: &str = "this version does not restore such an entry";
 

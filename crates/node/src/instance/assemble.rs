@@ -22,6 +22,7 @@ use tokio::sync::mpsc::Receiver;
 
 use super::wiring::{Core, Stores};
 use crate::admin::servers::{AdminServers, ControlListeners, bind_control_listeners};
+use crate::admission::Predecessor;
 use crate::change::build::RuleDeps;
 use crate::change::reload_status::ReloadStatus;
 use crate::change::round_robin::round_robin_start;
@@ -40,7 +41,6 @@ use crate::services::readiness::{begin_wait, claim_state};
 use crate::sign_in;
 use crate::state::{ActiveConfig, NodeHandles, Phase, Ticks};
 use crate::storage::default_dir;
-use crate::admission::Predecessor;
 
 /// The sockets and channels that no task reads yet.
 pub(super) struct Inputs {

@@ -1,4 +1,4 @@
-//! The files in `state_dir`: how they are saved, and which cluster they belong to.
+//! The files in `state_dir`, and how they are saved.
 
 pub(crate) mod changes;
 pub(crate) mod default_dir;
@@ -9,7 +9,6 @@ pub(crate) mod paths;
 pub mod registry;
 mod standalone_overrides;
 pub(crate) mod state_file;
-pub(crate) mod state_owner;
 #[cfg(test)]
 mod tests;
 mod vanished_dir;

@@ -21,6 +21,7 @@ use crate::admin::limited_clients::full_limit_tables;
 use crate::admin::listed_pools::listed_groups;
 use crate::admin::overload::rules_shedding_low_priority;
 use crate::admin::problems::ProblemTimes;
+use crate::admission::StateOwner;
 use crate::change::reload::FileRefresher;
 use crate::change::reload_status::ReloadStatus;
 use crate::change::shared_config::SharedConfig;
@@ -39,7 +40,6 @@ use crate::services::maintenance::Maintenance;
 use crate::services::readiness::Readiness;
 use crate::state::NodeHandles;
 use crate::storage::disk_writes::DiskWriteStats;
-use crate::storage::state_owner::StateOwner;
 
 /// The warning for unauthenticated gossip.
 const UNAUTHENTICATED_WARNING: &str = "anyone who reaches the gossip port can join";

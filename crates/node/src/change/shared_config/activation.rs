@@ -17,6 +17,7 @@ use tidegate_proxy::upstream::Carryover;
 use tokio::sync::MutexGuard;
 
 use super::state::{ActiveRules, SharedConfig, Staged};
+use crate::admission::StateOwner;
 use crate::change::activator::PlanActivator;
 use crate::change::check::ChangeCheck;
 use crate::change::obsolete_overrides::ObsoleteOverrides;
@@ -29,7 +30,6 @@ use crate::services::jwt_keys::JwtKeys;
 use crate::services::maintenance::Maintenance;
 use crate::services::readiness::Readiness;
 use crate::state::{NodeHandles, ReloadLock};
-use crate::storage::state_owner::StateOwner;
 
 const LOG_TARGET: &str = "tidegate::node::shared_config::activation";
 

@@ -9,8 +9,8 @@ use tidegate_config::Plan;
 use tidegate_limits::LimiterRegistry;
 use tidegate_limits::usage_ids::{Salt, UsageIds};
 
+use crate::admission::OwnerRecord;
 use crate::storage::registry::{OWNER, USAGE};
-use crate::storage::state_owner::OwnerRecord;
 
 /// The admissions that are assumed for a process that saved no weight.
 const UNKNOWN_ADMISSIONS: u64 = 10_000;

@@ -8,6 +8,7 @@ use super::Core;
 use super::serving::Serving;
 use super::stores::Stores;
 use crate::admin::tail::TailService;
+use crate::admission::OwnerService;
 use crate::peers::seeds::Seeds;
 use crate::services::acme::AcmeService;
 use crate::services::active_backends::{ActiveBackendDeps, ActiveBackends};
@@ -26,7 +27,6 @@ use crate::services::quic::QuicResets;
 use crate::services::readiness::SurveyService;
 use crate::services::webhooks::Notifier;
 use crate::sign_in::{SessionService, StandaloneSecret};
-use crate::storage::state_owner::OwnerService;
 
 pub(crate) struct Features {
     pub(crate) kernel_forwarding: Arc<KernelForwarding>,

@@ -9,6 +9,7 @@ use tidegate_config::Plan;
 use tidegate_discovery::Watches;
 
 use crate::admin::tail::Tails;
+use crate::admission::StateOwner;
 use crate::backup::LastBackup;
 use crate::change::build::RuleDeps;
 use crate::change::moved_pools::LayoutStore;
@@ -30,7 +31,6 @@ use crate::services::span_export::SpanExport;
 use crate::services::standalone_usage::StandaloneUsage;
 use crate::sign_in;
 use crate::storage::state_file::StateFile;
-use crate::storage::state_owner::StateOwner;
 
 pub(crate) struct Stores {
     pub(crate) keys: Arc<KeyStore>,

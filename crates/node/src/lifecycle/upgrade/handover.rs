@@ -40,6 +40,7 @@ use super::retired::{Retired, RetiredDeps};
 use super::state;
 use super::successor::{membership, wait_for_first_peer};
 use crate::admin::servers::AdminServers;
+use crate::admission::StateOwner;
 use crate::change::carryover::{export_adaptive_limits, export_backends};
 use crate::change::moved_pools::PoolLayout;
 use crate::change::reload::FileRefresher;
@@ -51,7 +52,6 @@ use crate::lifecycle::service_manager;
 use crate::listeners::{Listeners, listen_addresses};
 use crate::services::{Services, Upgrade, UpgradeCheck, cache};
 use crate::state::{NodeHandles, ReloadLock};
-use crate::storage::state_owner::StateOwner;
 
 const LOG_TARGET: &str = "tidegate::node::upgrade::handover";
 

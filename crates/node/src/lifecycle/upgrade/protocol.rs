@@ -23,11 +23,11 @@ use super::limits::connection_counts::{ConnectionCounts, KeyPermits};
 use super::limits::permit_requests::PermitRequests;
 use super::metrics::MetricTotals;
 use crate::admin::servers::GeneratedToken;
+use crate::admission::OwnerRecord;
 use crate::change::moved_pools::PoolLayout;
 use crate::change::warnings::LimitSummary;
 use crate::services::jwt_keys::SavedKeySet;
 use crate::services::{InheritedState, LoadedState};
-use crate::storage::state_owner::OwnerRecord;
 
 pub(super) const PROTOCOL_VERSION: u32 = 1;
 

@@ -22,8 +22,8 @@ use super::link::{Incoming, Link, Requests, Responder};
 use super::protocol::{HelloReply, Offer, PROTOCOL_VERSION, Request};
 use super::state;
 use crate::admin::servers::GeneratedToken;
+use crate::admission::OwnerRecord;
 use crate::change::usage_ids::PreviousUsage;
-use crate::storage::state_owner::OwnerRecord;
 
 pub(super) const PREDECESSOR_GONE: &str = "the running process canceled the upgrade";
 

@@ -15,10 +15,10 @@ use super::machine::{Facts, FirstChange, JoinMachine, Obstacle};
 use super::marker;
 use super::seed_client::SeedClient;
 use super::seed_reports::{Finding, Need};
+use crate::admission::StateOwner;
 use crate::change::shared_config::SharedConfig;
 use crate::services::credentials::{CredentialStore, uses_store};
 use crate::state::NodeHandles;
-use crate::storage::state_owner::StateOwner;
 
 /// Covers the first round of handshakes, even if a peer is silent.
 const FIRST_RESULT_TIMEOUT: Duration = Duration::from_secs(10);

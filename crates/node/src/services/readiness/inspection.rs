@@ -14,9 +14,7 @@ use tidegate_config::Plan;
 use tidegate_net::Resolver;
 
 use super::seed_client::{SeedClient, initial_seeds};
-use crate::storage::state_owner::{
-    MAX_QUERIED_SEEDS, Predecessor, SeedCheck, StateOwner, request_evidence,
-};
+use crate::admission::{MAX_QUERIED_SEEDS, Predecessor, SeedCheck, StateOwner, request_evidence};
 
 /// Runs [`StateOwner::claim`] with the first round of the survey. Returns `None` for a standalone
 /// node.

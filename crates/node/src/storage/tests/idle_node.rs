@@ -16,6 +16,7 @@ use tidegate_proxy::{Rule, Snapshot};
 use tokio::runtime::{Builder, Runtime};
 
 use super::fixture::Fixture;
+use crate::admission::StateOwner;
 use crate::change::build::{self, RuleDeps, offline};
 use crate::change::usage_ids::{self, PreviousUsage};
 use crate::overrides::pools::PoolOverrides;
@@ -25,7 +26,6 @@ use crate::services::{Service, Startup, active_backends};
 use crate::state::{ActiveConfig, Tasks};
 use crate::storage::monitor::StateMonitor;
 use crate::storage::registry::NODE_STATE;
-use crate::storage::state_owner::StateOwner;
 use crate::{fixtures, revision_store};
 
 /// A node whose tasks never run, because nothing drives its runtime.

@@ -10,12 +10,12 @@ use tidegate_base::common::NodeId;
 use tidegate_cluster::MemberView;
 use tidegate_cluster::replication::RevisionId;
 
+use crate::admission::{Claim, Evidence, LocalNode, OwnerRecord, Ownership, Standing};
 use crate::fixtures::member;
 use crate::services::readiness::key_evidence::KeyEvidence;
 use crate::services::readiness::machine::{Facts, JoinMachine};
 use crate::services::readiness::seed_reports::Need;
 use crate::services::readiness::survey::{Request, Survey};
-use crate::storage::state_owner::{Claim, Evidence, LocalNode, OwnerRecord, Ownership, Standing};
 
 /// Every host lists all of them as seeds, and uses shared configuration and a credential store.
 pub(super) const HOSTS: usize = 4;

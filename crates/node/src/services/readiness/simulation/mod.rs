@@ -13,7 +13,7 @@ use self::host::{Disk, GossipKey, HOSTS, History};
 use self::world::{Checked, World};
 use super::machine::FirstChange;
 use super::seed_reports::Need;
-use crate::storage::state_owner::Origin;
+use crate::admission::Origin;
 
 const FAULTS_PER_RUN: usize = 30;
 /// Exceeds the time for which an undecryptable datagram locks a node out.

@@ -8,10 +8,10 @@ use rand::{RngExt as _, SeedableRng as _};
 use tidegate_base::common::time;
 
 use super::host::{Clock, Disk, GossipKey, HOSTS, History, Host, address};
+use crate::admission::{Evidence, SeedCheck};
 use crate::services::readiness::machine::{FirstChange, Obstacle};
 use crate::services::readiness::seed_reports::Need;
 use crate::services::readiness::survey::ClusterView;
-use crate::storage::state_owner::{Evidence, SeedCheck};
 
 const TICK_MS: u64 = 100;
 

@@ -12,9 +12,9 @@ use tidegate_cluster::MemberView;
 use tokio::task::JoinSet;
 
 use super::OwnerService;
-use crate::storage::state_owner::evidence::Evidence;
-use crate::storage::state_owner::origin::Origin;
-use crate::storage::state_owner::relation::{Relation, Stranger, relate};
+use crate::admission::evidence::Evidence;
+use crate::admission::origin::Origin;
+use crate::admission::relation::{Relation, Stranger, relate};
 
 /// A former member can claim a floating IP about one second after its start, so this is shorter.
 const CONTACT_INTERVAL: Duration = Duration::from_millis(500);

@@ -11,10 +11,10 @@ use tidegate_cluster::MemberView;
 use tokio::time::{sleep, timeout};
 
 use super::OwnerService;
-use crate::storage::state_owner::evidence::Evidence;
-use crate::storage::state_owner::relation::needs_peer_ages;
-use crate::storage::state_owner::seed_check::SAMPLE_SIZE;
-use crate::storage::state_owner::standing::STARTUP_PERIOD;
+use crate::admission::evidence::Evidence;
+use crate::admission::relation::needs_peer_ages;
+use crate::admission::seed_check::SAMPLE_SIZE;
+use crate::admission::standing::STARTUP_PERIOD;
 
 /// Interval at which a starting node looks for a member to consult.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
