@@ -27,7 +27,6 @@ use super::splits::SplitCommands;
 use super::tail::{TailScope, TailService};
 use super::view::{MemberList, RuleViews, StatusView};
 use crate::backup::BackupJobs;
-use crate::change::shared_config::{Replicator, SharedConfig, not_enabled};
 use crate::lifecycle::requests::RunRequests;
 use crate::lifecycle::upgrade::{CommandGate, ProcessGroup};
 use crate::metrics::NodeMetrics;
@@ -40,6 +39,7 @@ use crate::services::maintenance::MaintenanceControl;
 use crate::services::purges::PurgeService;
 use crate::services::readiness::Readiness;
 use crate::services::webhooks::Notifier;
+use crate::shared_config::{Replicator, SharedConfig, not_enabled};
 use crate::state::NodeHandles;
 
 /// The services behind the admin API. It has no logic of its own.

@@ -22,7 +22,6 @@ use super::splits::SplitCommands;
 use crate::backup::page_for_peer;
 use crate::change::moved_pools::PoolLayout;
 use crate::change::obsolete_overrides::ObsoleteOverrides;
-use crate::change::shared_config::SharedConfig;
 use crate::change::usage_ids::UsageIdSync;
 use crate::peers::large_responses::LargeResponses;
 use crate::peers::peer_calls::{PeerQuery, ResponseEnvelope, to_json};
@@ -35,6 +34,7 @@ use crate::services::maintenance::{Maintenance, MaintenanceControl};
 use crate::services::purges::PurgeService;
 use crate::services::readiness::Readiness;
 use crate::services::webhooks::Notifier;
+use crate::shared_config::SharedConfig;
 use crate::state::ActiveConfig;
 
 /// The services that respond to peers.

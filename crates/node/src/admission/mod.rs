@@ -40,7 +40,7 @@ pub(crate) use self::query::request_evidence;
 pub(crate) use self::record::OwnerRecord;
 pub(crate) use self::seed_check::{MAX_QUERIED_SEEDS, SeedCheck};
 pub(crate) use self::standing::Standing;
-use crate::change::shared_config::stored_revisions;
+use crate::shared_config::stored_revisions;
 use crate::storage::registry::{INVITED, MEMBERS, OWNER, REVISION_MARKER};
 
 /// The file that `tidegate join` leaves in `state_dir`. It shows that new keys belong to another

@@ -25,7 +25,6 @@ pub(crate) mod round_robin;
 pub(crate) mod route_id;
 mod route_renames;
 pub(crate) mod route_table;
-pub(crate) mod shared_config;
 pub(crate) mod snapshots;
 pub(crate) mod summary;
 pub(crate) mod usage_ids;

@@ -4,8 +4,8 @@ use tidegate_cluster::ClusterError;
 use tidegate_net::{ResolveError, port_in_use_hint};
 
 use crate::change::build;
-use crate::change::shared_config::SharedConfigError;
 use crate::listeners::ListenError;
+use crate::shared_config::SharedConfigError;
 
 /// An error that prevents a node from starting.
 #[derive(Debug, thiserror::Error)]

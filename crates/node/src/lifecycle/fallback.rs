@@ -7,9 +7,9 @@ use tidegate_config::{FileFingerprints, Plan};
 
 use super::boot_error::BootError;
 use super::last_good::LastGoodStore;
-use crate::change::shared_config::SharedConfigError;
 use crate::change::summary::with_startup_settings;
 use crate::instance::{Node, RunLoop};
+use crate::shared_config::SharedConfigError;
 
 /// Why the last good configuration runs instead of the file.
 pub(crate) struct Fallback {

@@ -10,9 +10,9 @@ use tidegate_base::common::events::{EventKind, EventSink};
 use tidegate_base::common::text::printable;
 
 use super::LOG_TARGET;
-use crate::change::shared_config::SharedConfig;
 use crate::services::acme::{Acme, RenewError};
 use crate::services::certificate_fallbacks::CertificateFallbacks;
+use crate::shared_config::SharedConfig;
 
 /// Maximum length of a DNS name.
 const MAX_NAME_CHARS: usize = 253;

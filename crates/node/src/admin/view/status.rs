@@ -24,7 +24,6 @@ use crate::admin::problems::ProblemTimes;
 use crate::admission::StateOwner;
 use crate::change::reload::FileRefresher;
 use crate::change::reload_status::ReloadStatus;
-use crate::change::shared_config::SharedConfig;
 use crate::change::summary::keys_requiring_restart;
 use crate::lifecycle::upgrade::{OldProcesses, ProcessGroup};
 use crate::overrides::backend_overrides::OverrideEntry;
@@ -38,6 +37,7 @@ use crate::services::gossip_keys::GossipKeys;
 use crate::services::kernel_forwarding::diagnosis;
 use crate::services::maintenance::Maintenance;
 use crate::services::readiness::Readiness;
+use crate::shared_config::SharedConfig;
 use crate::state::NodeHandles;
 use crate::storage::disk_writes::DiskWriteStats;
 

@@ -17,10 +17,10 @@ use parking_lot::Mutex;
 use tidegate_cluster::PeerResponse;
 use tidegate_cluster::overrides::Overrides;
 
-use super::shared_config::SharedConfig;
 use crate::overrides::pools::PoolOverrides;
 use crate::peers::peer_calls::PeerQuery;
 use crate::services::{Hook, Service, Startup, done};
+use crate::shared_config::SharedConfig;
 use crate::state::{NodeHandles, Tasks};
 
 const LOG_TARGET: &str = "tidegate::node::obsolete_splits";

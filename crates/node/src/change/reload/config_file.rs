@@ -21,12 +21,12 @@ use crate::change::check::{Change, ChangeCheck};
 use crate::change::dns_failures::dns_failure;
 use crate::change::obsolete_overrides::ObsoleteOverrides;
 use crate::change::reload_status::ReloadStatus;
-use crate::change::shared_config::SharedConfig;
 use crate::change::summary::{ConfigChanges, keys_requiring_restart};
 use crate::change::warnings::{ChangeWarnings, validation_warnings};
 use crate::lifecycle::logging::log_warnings;
 use crate::services::discovery::Preflight;
 use crate::services::expiry::ExpiryMonitor;
+use crate::shared_config::SharedConfig;
 use crate::state::{NodeHandles, ReloadLock};
 use crate::storage::default_dir;
 

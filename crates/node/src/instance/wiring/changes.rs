@@ -13,9 +13,9 @@ use crate::change::check::ChangeCheck;
 use crate::change::moved_pools::MovedPools;
 use crate::change::obsolete_overrides::ObsoleteOverrides;
 use crate::change::reload::{FileRefresher, Reloader};
-use crate::change::shared_config::{Replicator, SharedConfigService};
 use crate::services::Reloadables;
 use crate::services::gossip_keys::{GossipKeys, KeyComparison, RotationParticipant, SavedKeys};
+use crate::shared_config::{Replicator, SharedConfigService};
 
 pub(crate) struct Changes {
     pub(crate) moved_pools: Arc<MovedPools>,

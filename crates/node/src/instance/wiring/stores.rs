@@ -13,7 +13,6 @@ use crate::admission::StateOwner;
 use crate::backup::LastBackup;
 use crate::change::build::RuleDeps;
 use crate::change::moved_pools::LayoutStore;
-use crate::change::shared_config::SharedConfig;
 use crate::lifecycle::boot_error::BootError;
 use crate::peers::peer_channels::PeerChannels;
 use crate::services::acme::Acme;
@@ -29,6 +28,7 @@ use crate::services::maintenance::Maintenance;
 use crate::services::purges::PurgeStore;
 use crate::services::span_export::SpanExport;
 use crate::services::standalone_usage::StandaloneUsage;
+use crate::shared_config::SharedConfig;
 use crate::sign_in;
 use crate::storage::state_file::StateFile;
 

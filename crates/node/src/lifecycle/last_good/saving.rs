@@ -6,8 +6,8 @@ use tidegate_base::common::time;
 
 use super::{LastGoodStore, RetrySchedule};
 use crate::change::reload_status::ReloadStatus;
-use crate::change::shared_config::SharedConfig;
 use crate::change::summary::keys_requiring_restart;
+use crate::shared_config::SharedConfig;
 use crate::state::ActiveConfig;
 use crate::storage::disk_writes::DiskWriteStats;
 

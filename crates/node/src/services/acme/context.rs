@@ -12,7 +12,7 @@ use tidegate_cluster::{MemberView, StartupSync};
 use tokio::time::sleep;
 
 use super::state::Acme;
-use crate::change::shared_config::SharedConfig;
+use crate::shared_config::SharedConfig;
 use crate::state::NodeHandles;
 
 const LOG_TARGET: &str = "tidegate::node::acme::context";

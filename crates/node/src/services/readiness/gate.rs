@@ -16,8 +16,8 @@ use super::marker;
 use super::seed_client::SeedClient;
 use super::seed_reports::{Finding, Need};
 use crate::admission::StateOwner;
-use crate::change::shared_config::SharedConfig;
 use crate::services::credentials::{CredentialStore, uses_store};
+use crate::shared_config::SharedConfig;
 use crate::state::NodeHandles;
 
 /// Covers the first round of handshakes, even if a peer is silent.

@@ -11,7 +11,7 @@ use tidegate_admin::humanize;
 
 use super::key_evidence::{KeyEvidence, KeyStatus};
 use super::seed_reports::{Finding, Need, Report, SeedReports};
-use crate::change::shared_config::SEED_NAME_TIMEOUT;
+use crate::shared_config::SEED_NAME_TIMEOUT;
 
 const REMOVAL_HINT: &str = "edit `cluster.peers` and reload";
 const KEY_HINT: &str = "replace its key file with the output of `tidegate keys export` on a peer";

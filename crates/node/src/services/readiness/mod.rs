@@ -32,7 +32,7 @@ pub(crate) use self::seed_client::SeedClient;
 pub(crate) use self::service::SurveyService;
 use super::credentials::CredentialStore;
 use super::maintenance::Maintenance;
-use crate::change::shared_config::SharedConfig;
+use crate::shared_config::SharedConfig;
 use crate::state::NodeHandles;
 
 const LOG_TARGET: &str = "tidegate::node::readiness";

@@ -11,9 +11,9 @@ use tidegate_config::bundle::Bundle;
 use super::fixture::{Fixture, assert_complete};
 use super::idle_node::{IdleNode, file_dir, with_revision};
 use super::usage::override_text;
-use crate::change::shared_config::SharedConfig;
 use crate::lifecycle::last_good::LastGoodStore;
 use crate::revision_store;
+use crate::shared_config::SharedConfig;
 
 pub(super) const ADMIN_TOKEN: &str = "fixture-admin-token";
 

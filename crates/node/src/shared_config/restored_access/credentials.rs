@@ -10,7 +10,7 @@ use tidegate_proxy::plan::auth_plan::{AuthMethod, AuthPlan};
 use tidegate_proxy::plan::jwt_plan::{ApiKeySource, JwtPlan};
 
 use super::clients::covers;
-use crate::change::shared_config::request_scope::covers_list;
+use crate::shared_config::request_scope::covers_list;
 
 /// Whether the `restored` authentication admits a client that the `current` one rejects.
 pub(super) fn admits_more_users(current: &AuthPlan, restored: Option<&AuthPlan>) -> bool {

@@ -10,7 +10,7 @@ use tidegate_proxy::plan::http_plan::{BlockPlan, RouteMatch};
 
 use super::clients::covers;
 use super::pairs::{Pair, Target, routes_for};
-use crate::change::shared_config::request_scope::{covers_hosts, covers_list, covers_paths};
+use crate::shared_config::request_scope::{covers_hosts, covers_list, covers_paths};
 
 /// The restored routes that may get the requests of each current entry, by the address of the entry.
 /// All pairs must belong to the same two rules.
