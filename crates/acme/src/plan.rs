@@ -22,8 +22,6 @@ pub const DEFAULT_CERTIFICATE_NAME: &str = "default.tidegate.invalid";
 /// The ACME settings of all rules.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct AcmePlan {
-    /// The node's state directory. Required if there are names.
-    pub state_dir: Option<PathBuf>,
     /// The issuer of each name. A name is a lowercase ASCII host name without a trailing dot, a
     /// wildcard (`*.example.com`), or an IP address in canonical form. Each gets one certificate.
     pub names: BTreeMap<String, Arc<IssuerPlan>>,

@@ -58,6 +58,8 @@ pub struct ConfigFacts {
     pub disks: Vec<Disk>,
     /// Reasons why floating IPs do not work on this host.
     pub floating_ip_problems: Vec<IpProblem>,
+    /// The node's state directory.
+    pub state_dir: Option<PathBuf>,
     /// The ACME names and their CAs.
     pub acme: Box<AcmePlan>,
     /// The OIDC clients of the running rules, or `None` if the shared rules are unreadable.
@@ -120,7 +122,7 @@ impl ConfigFacts {
             Some(AccessLogOutput::File(log)) => log.parent(),
             _ => None,
         };
-        let state_dir = plan.acme.state_dir.as_deref();
+        let state_dir = plan.state_dir.as_deref();
         let admin = [Some(plan.admin.listen), plan.admin.health];
         let cluster = plan.cluster.iter().flat_map(|cluster| [cluster.bind, cluster.sync_bind]);
         let rules = plan.rules.iter().flat_map(|rule| rule.all_listeners());
@@ -138,6 +140,7 @@ impl ConfigFacts {
             has_floating_ips: !plan.floating_ips.is_empty(),
             backlog: plan.tcp.backlog.into(),
             floating_ip_problems: ip_problems::find(plan),
+            state_dir: plan.state_dir.clone(),
             acme: Box::new(plan.acme.clone()),
             oidc_clients: oidc_clients(plan),
             has_shared_rules: plan.cluster.as_ref().is_some_and(|cluster| cluster.shared_config),

@@ -113,7 +113,9 @@ impl Facts {
         };
         let kernel = KernelProbes::gather(families, node_process);
         let acme = match &file {
-            ConfigFileState::Valid(config) => AcmeProbes::gather(&config.acme, pid),
+            ConfigFileState::Valid(config) => {
+                AcmeProbes::gather(&config.acme, config.state_dir.as_deref(), pid)
+            }
             _ => AcmeProbes::default(),
         };
         let oidc = match &file {

@@ -58,6 +58,7 @@ pub(super) fn healthy_facts() -> Facts {
     let disk =
         Disk { key: "cluster.state_dir", path: "/var/lib/tidegate".into(), space: (GIB, 8 * GIB) };
     let file = ConfigFacts {
+        state_dir: None,
         backlog: 4096,
         backends: vec!["10.0.1.1:8081".parse().unwrap()],
         gossip_port: Some(9090),

@@ -23,16 +23,16 @@ pub(super) struct StateDirArgs {
 }
 
 impl StateDirArgs {
-    /// Loads the ACME settings, which include the state directory. With `--state-dir`, no
+    /// Loads the state directory and the ACME settings. With `--state-dir`, no
     /// configuration file is read.
-    pub(super) fn load(&self) -> Result<AcmePlan, CliError> {
+    pub(super) fn load(&self) -> Result<(Option<PathBuf>, AcmePlan), CliError> {
         if self.state_dir.is_some() {
-            return Ok(AcmePlan { state_dir: self.state_dir.clone(), ..AcmePlan::default() });
+            return Ok((self.state_dir.clone(), AcmePlan::default()));
         }
         let file = self.config_file()?;
         let mut plan = tidegate_config::load_stored(file).map_err(invalid_config)?.plan;
         plan.locate_service_state(file);
-        Ok(plan.acme)
+        Ok((plan.node.state_dir, plan.acme))
     }
 
     /// Locates the state directory. This needs no cluster secret, which may be set only for the
@@ -41,7 +41,7 @@ impl StateDirArgs {
         match self.key_paths()?.state_dir {
             Some(dir) if dir.exists() => Ok(Some(dir)),
             // The path may contain an unset variable, which only a complete load reports.
-            _ => Ok(self.load()?.state_dir),
+            _ => Ok(self.load()?.0),
         }
     }
 

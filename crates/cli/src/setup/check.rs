@@ -166,7 +166,7 @@ fn kernel_warnings(plan: &Plan) -> Vec<ConfigError> {
 /// Reports a state directory that the node could not use. This is no error, because the file may be
 /// meant for another host or user.
 fn state_dir_warning(plan: &Plan) -> Option<ConfigError> {
-    let existing = nearest_existing(plan.acme.state_dir.as_ref()?)?;
+    let existing = nearest_existing(plan.state_dir.as_ref()?)?;
     let (message, hint) = if existing.is_dir() {
         (unwritable_default_dir(plan)?, DEFAULT_DIR_HINT)
     } else {
@@ -203,7 +203,7 @@ pub(crate) fn unwritable_path_errors(plan: &Plan, user: Option<&str>) -> Vec<Str
             errors.extend(access_log_error(log, user));
         }
     }
-    let (Some(user), Some(dir)) = (user, &plan.acme.state_dir) else { return errors };
+    let (Some(user), Some(dir)) = (user, &plan.state_dir) else { return errors };
     if plan.default_state_dir().is_none() {
         errors.extend(permission_error(user, plan.state_dir_key, dir, dir));
     } else if let Some(cause) = unwritable_default_dir(plan) {

@@ -303,7 +303,7 @@ fn acme_rules_carry_their_ca_and_use_the_state_dir_of_the_node() {
     let plan = node.load(&build(rules, &ca.pem(), &[]).unwrap()).unwrap();
     let roots = plan.acme.names["a.test"].ca.as_ref().unwrap();
     assert_eq!(roots.der().collect::<Vec<_>>(), [&ca.der()[..]]);
-    assert_eq!(plan.acme.state_dir, Some(node.dir.path().join("state")));
+    assert_eq!(plan.state_dir, Some(node.dir.path().join("state")));
     assert!(plan.without_rules().acme.names.is_empty());
 
     let error = build(&format!("{rules}\nstate_dir: a"), &ca.pem(), &[]).err().unwrap();

@@ -37,7 +37,7 @@ pub struct Plan {
     pub node: NodeSettings,
     /// The settings that `tidegate apply` replaces.
     pub rules: RuleSet,
-    /// The certificates to obtain automatically, and the node's state directory.
+    /// The certificates to obtain automatically.
     pub acme: AcmePlan,
     /// The hex SHA-256 of the settings that should match on every node. It excludes node names,
     /// bind and advertise addresses, admin, `state_dir`, workers, the memory limit and logs.
@@ -66,7 +66,7 @@ impl Plan {
 
     /// Removes the rules, and with them the names that need certificates.
     pub fn without_rules(self) -> Plan {
-        let acme = AcmePlan { state_dir: self.acme.state_dir, ..AcmePlan::default() };
+        let acme = AcmePlan::default();
         Plan { rules: RuleSet::new(Vec::new(), self.rules.trusted_proxies), acme, ..self }
     }
 }
@@ -96,6 +96,8 @@ pub struct NodeSettings {
     pub admin: AdminPlan,
     /// Socket options.
     pub tcp: TcpOptions,
+    /// The state directory; `None` if the node saves nothing.
+    pub state_dir: Option<PathBuf>,
     /// The key that sets the state directory, for messages: `state_dir` or `cluster.state_dir`.
     pub state_dir_key: &'static str,
     /// Cluster settings; `None` for a standalone node.

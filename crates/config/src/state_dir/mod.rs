@@ -111,7 +111,7 @@ impl Plan {
         if let Some(cluster) = &mut self.node.cluster {
             cluster.state_dir.clone_from(&dir);
         }
-        self.acme.state_dir.clone_from(&dir);
+        self.node.state_dir.clone_from(&dir);
         self.written.source = self.written.source.with_default_state_dir(dir);
     }
 }
@@ -240,11 +240,11 @@ mod tests {
         ] {
             fs::write(&file, format!("{RULES}{setting}")).unwrap();
             let plan = crate::load(&file).unwrap().plan;
-            assert_eq!(plan.acme.state_dir, expected, "{setting}");
+            assert_eq!(plan.state_dir, expected, "{setting}");
             assert!(plan.cluster.iter().all(|cluster| cluster.state_dir == expected), "{setting}");
             assert_eq!(plan.written.load().unwrap().plan, plan);
             assert_eq!(plan.written.export().load().unwrap(), plan);
-            assert_eq!(OfflinePlan::load(&file).unwrap().plan.acme.state_dir, expected);
+            assert_eq!(OfflinePlan::load(&file).unwrap().plan.state_dir, expected);
             assert_eq!(KeyPaths::load(&file).unwrap().state_dir, expected, "{setting}");
         }
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
@@ -268,6 +268,6 @@ mod tests {
         let options = ShowOptions { changed: true, rule: None };
         let shown = show(&plan, &options, &[]).unwrap().to_yaml();
         let reloaded = crate::parse(&shown, "lb.yaml", Path::new("/elsewhere")).unwrap().plan;
-        assert_eq!(reloaded.acme.state_dir, None, "{shown}");
+        assert_eq!(reloaded.state_dir, None, "{shown}");
     }
 }

@@ -34,8 +34,8 @@ fn names_are_normalized_and_defaults_apply() {
     let loaded = load_valid(&site("domains: [WWW.Example.com., example.com]"));
     assert_eq!(loaded.warnings, []);
     assert!(summary(&loaded, "lb.yaml").contains("TLS termination (2 ACME certificates)"));
-    let acme = loaded.plan.acme;
-    assert_eq!(acme.state_dir.as_deref(), Some(Path::new("/nowhere/state")));
+    let acme = &loaded.plan.acme;
+    assert_eq!(loaded.plan.state_dir.as_deref(), Some(Path::new("/nowhere/state")));
     assert_eq!(loaded.plan.rules[0].acme_names, ["www.example.com", "example.com"]);
     assert_eq!(acme.names["example.com"].directory, LETSENCRYPT);
     let plan = load_valid(&site("domains: \"2001:DB8:0::1\", directory: letsencrypt-staging")).plan;
@@ -213,8 +213,8 @@ fn top_level_state_dir_is_node_local_and_serves_the_cluster() {
         "state_dir: ./a\ncluster: { state_dir: /nowhere/a/ }",
     ] {
         let plan = load(keys);
-        assert_eq!(plan.acme.state_dir.as_deref(), Some(Path::new("/nowhere/a")), "{keys}");
-        assert_eq!(plan.node.cluster.unwrap().state_dir, plan.acme.state_dir);
+        assert_eq!(plan.state_dir.as_deref(), Some(Path::new("/nowhere/a")), "{keys}");
+        assert_eq!(plan.node.cluster.unwrap().state_dir, plan.node.state_dir);
         assert_eq!(plan.digest, digest);
     }
     let text = rule("") + "state_dir: a\ncluster: { state_dir: b }";

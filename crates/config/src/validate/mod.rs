@@ -211,7 +211,7 @@ pub(crate) fn plan(
     let upstreams = pool::upstreams::define(file, tcp, &mut diagnostics);
     let mut regexes = http::regex_budget::RegexBudget::default();
     let (mut rules, routes) = rule::plans(file, tcp, &trusted, &mut regexes, &mut diagnostics);
-    let acme = tls::acme::plan(file, &mut rules, &routes, state_dir, &mut diagnostics);
+    let acme = tls::acme::plan(file, &mut rules, &routes, &mut diagnostics);
     tls::coverage::check(file, &rules, &routes, &mut diagnostics);
     pool::upstream_uses::check(&rules, &routes, &mut diagnostics);
     diagnostics.bundle = None;
@@ -269,6 +269,7 @@ pub(crate) fn plan(
         access_log_options: access_log::options::plan(file, &rules, &mut diagnostics),
         admin,
         tcp,
+        state_dir,
         state_dir_key: state_dir::key(file),
         cluster,
         zone: diagnostics.zone.clone(),

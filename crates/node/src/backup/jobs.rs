@@ -68,7 +68,7 @@ impl BackupJobs {
     }
 
     fn state_dir(&self) -> Result<PathBuf, String> {
-        let dir = self.collector.node.config.boot_plan.acme.state_dir.as_ref();
+        let dir = self.collector.node.config.boot_plan.state_dir.as_ref();
         let dir = dir
             .ok_or("a backup requires a state directory; set `state_dir`, and restart the node")?;
         std::path::absolute(dir).map_err(|error| error.to_string())

@@ -30,7 +30,7 @@ struct StartTime(AtomicU64);
 
 impl LastBackup {
     pub(crate) fn new(plan: &Plan) -> Self {
-        LastBackup(StateFile::new(plan.acme.state_dir.clone(), POLICY, StartTime(0.into())))
+        LastBackup(StateFile::new(plan.state_dir.clone(), POLICY, StartTime(0.into())))
     }
 
     /// Records a complete backup whose archive the client has stored.

@@ -170,7 +170,7 @@ impl PlanActivator {
     }
 
     /// Checks that the services accept `plan`, and binds and releases the addresses that it adds.
-    pub(super) async fn try_plan(&self, plan: &Plan) -> Result<(), String> {
+    pub(crate) async fn try_plan(&self, plan: &Plan) -> Result<(), String> {
         let listeners = self.listeners.lock().await;
         self.reloadables.prepare(plan, Prepare::Validate).map_err(|error| error.to_string())?;
         let result = listeners.check_bindable(&self.sockets, plan, self.config.boot_plan.workers);

@@ -71,13 +71,13 @@ impl<'a, T: AsRef<RouteId>> RouteMatches<'a, T> {
 }
 
 impl<'a, T: AsRef<RouteId>> Counterparts<'a, T> {
-    pub(super) fn same_name(&self, route: &T) -> Option<&'a T> {
+    pub(crate) fn same_name(&self, route: &T) -> Option<&'a T> {
         let position = self.by_name.get(route.as_ref().name.as_ref()?)?;
         self.routes.get(*position)
     }
 
     /// The routes that have the match of `route` on any of its addresses, in configuration order.
-    pub(super) fn same_clients(&self, route: &T) -> Vec<&'a T> {
+    pub(crate) fn same_clients(&self, route: &T) -> Vec<&'a T> {
         let id = route.as_ref();
         let Some(hash) = id.request_hash else { return Vec::new() };
         let mut positions = BTreeSet::<usize>::new();

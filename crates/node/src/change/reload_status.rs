@@ -115,7 +115,7 @@ impl ReloadStatus {
 
     /// Records that a revision of the shared configuration or an overrides file changed the rules.
     /// The result of the last reload stays, because it describes the node's own file.
-    pub(super) fn record_activation(&self, digest: &str) {
+    pub(crate) fn record_activation(&self, digest: &str) {
         let now_ms = time::unix_ms();
         self.loaded_ms.store(now_ms, Relaxed);
         let mut status = ConfigStatus::clone(&self.status.load());

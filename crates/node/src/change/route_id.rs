@@ -46,7 +46,7 @@ impl RouteId {
     }
 
     /// The default backends of `rule`.
-    pub(super) fn default_route(rule: &RuleSpec) -> Self {
+    pub(crate) fn default_route(rule: &RuleSpec) -> Self {
         let requests = request_hash(&RouteMatch::default(), &[]);
         let id = Self::in_rule(rule, RouteName::Plain(rule.name.clone()), requests, "");
         RouteId { is_rule_default: true, ..id }
@@ -77,7 +77,7 @@ impl RouteId {
     }
 
     /// Whether a client can reach both routes at one address.
-    pub(super) fn shares_address(&self, other: &RouteId) -> bool {
+    pub(crate) fn shares_address(&self, other: &RouteId) -> bool {
         if self.is_udp != other.is_udp {
             return false;
         }
@@ -110,7 +110,7 @@ impl RouteId {
 }
 
 /// Hashes a match. The two processes of an upgrade compare this hash, so it must never change.
-pub(super) fn request_hash(matches: &RouteMatch, alpn: &[Vec<u8>]) -> u64 {
+pub(crate) fn request_hash(matches: &RouteMatch, alpn: &[Vec<u8>]) -> u64 {
     let hash = stable_hash(0, http_match_text(matches).as_bytes());
     alpn.iter().fold(hash, |hash, protocol| stable_hash(hash, protocol))
 }

@@ -35,7 +35,7 @@ impl ConfigChanges {
     }
 
     /// Summarizes the `diff` of the two plans.
-    pub(super) fn from_diff(old: &Plan, new: &Plan, diff: &Diff) -> ConfigChanges {
+    pub(crate) fn from_diff(old: &Plan, new: &Plan, diff: &Diff) -> ConfigChanges {
         let old_names: HashSet<_> = rule_names(old).collect();
         let new_names: HashSet<_> = rule_names(new).collect();
         let mut rules = Vec::new();
@@ -156,7 +156,7 @@ pub(crate) fn keys_requiring_restart(boot: &Plan, new: &Plan) -> Vec<String> {
         _ => keys.push("cluster".to_owned()),
     }
     let is_top_level = [boot, new].iter().all(|plan| plan.state_dir_key == "state_dir");
-    if is_top_level && path_differs(boot.acme.state_dir.as_ref(), new.acme.state_dir.as_ref()) {
+    if is_top_level && path_differs(boot.state_dir.as_ref(), new.state_dir.as_ref()) {
         keys.retain(|key| key != "cluster.state_dir");
         keys.push("state_dir".to_owned());
     }
@@ -176,7 +176,7 @@ pub(crate) fn with_startup_settings(mut latest: Plan, boot: Plan) -> Plan {
     latest.written = latest.written.with_state_dir_of(&boot.written);
     latest.node.cluster = boot.node.cluster;
     latest.node.state_dir_key = boot.node.state_dir_key;
-    latest.acme.state_dir = boot.acme.state_dir;
+    latest.node.state_dir = boot.node.state_dir;
     latest
 }
 
@@ -185,7 +185,7 @@ fn rule_names(plan: &Plan) -> impl Iterator<Item = &RuleName> {
 }
 
 /// The sites of `rule` that are added, changed or removed.
-pub(super) fn sites_of(diff: &Diff, rule: &RuleName) -> impl Iterator<Item = SiteChange> {
+pub(crate) fn sites_of(diff: &Diff, rule: &RuleName) -> impl Iterator<Item = SiteChange> {
     diff.sites.get(rule).into_iter().flatten().map(move |site| SiteChange {
         rule: rule.to_string(),
         site: site.host.clone(),

@@ -95,7 +95,7 @@ pub(super) async fn assemble(
     let plan = &config.boot_plan;
     let (tls_stream_sender, tls_streams) = peer_channels::connection_queue();
     let (query_sender, queries) = PeerRequestSender::channel();
-    let standalone_store = match &plan.acme.state_dir {
+    let standalone_store = match &plan.state_dir {
         Some(dir) if plan.cluster.is_none() => {
             Some(StandaloneStore::open(dir, &overrides, inherited.take())?)
         }

@@ -55,7 +55,7 @@ impl QuicResets {
         quic_router: Arc<QuicRouter>,
         tickets: Arc<TicketKeys>,
     ) -> Self {
-        let dir = node.config.boot_plan.acme.state_dir.clone();
+        let dir = node.config.boot_plan.state_dir.clone();
         let file = StateFile::new(dir, POLICY, StoredSecret::default());
         QuicResets { node, quic_router, tickets, file }
     }

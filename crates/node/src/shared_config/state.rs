@@ -128,7 +128,7 @@ impl SharedConfig {
         let Some((cluster, (keys, state_dir))) =
             cluster.and_then(|c| Some((c, c.keys.as_ref().zip(c.state_dir.as_ref())?)))
         else {
-            if plan.acme.state_dir.as_ref().is_some_and(|dir| REVISION_MARKER.path(dir).exists()) {
+            if plan.state_dir.as_ref().is_some_and(|dir| REVISION_MARKER.path(dir).exists()) {
                 tracing::warn!(
                     target: LOG_TARGET, "ignoring the stored revision, because `cluster.shared_config` is off"
                 );

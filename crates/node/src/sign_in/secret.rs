@@ -45,7 +45,7 @@ struct StoredSecret(OnceLock<[u8; 32]>);
 impl StandaloneSecret {
     pub(crate) fn new(node: Arc<NodeHandles>, sessions: Arc<Sessions>) -> Arc<Self> {
         let plan = &node.config.boot_plan;
-        let dir = if plan.cluster.is_none() { plan.acme.state_dir.clone() } else { None };
+        let dir = if plan.cluster.is_none() { plan.state_dir.clone() } else { None };
         let file = StateFile::new(dir, POLICY, StoredSecret::default());
         Arc::new(StandaloneSecret { node, sessions, file })
     }

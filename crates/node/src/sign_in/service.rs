@@ -53,7 +53,7 @@ impl SessionService {
         channel: Option<Arc<Channel>>,
         resolver: Resolver,
     ) -> Arc<Self> {
-        let dir = node.config.boot_plan.acme.state_dir.clone();
+        let dir = node.config.boot_plan.state_dir.clone();
         let file = StateFile::new(dir, POLICY, Store::new(Arc::clone(&sessions)));
         let owners = Arc::new(Owners::new(node, file, channel));
         let refresher = Arc::new(Refresher::new(&owners));

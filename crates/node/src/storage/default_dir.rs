@@ -48,7 +48,7 @@ pub(crate) async fn claim(
     inherited_lock: Option<File>,
 ) -> Result<Option<Reservation>, String> {
     let Some(dir) = plan.default_state_dir() else {
-        if let Some(dir) = &plan.acme.state_dir {
+        if let Some(dir) = &plan.state_dir {
             // The stores report a directory that they cannot write.
             let _ = create_dir(dir).and_then(|()| exclude_state(dir));
         }

@@ -9,6 +9,7 @@ mod storage;
 mod tests;
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use names::{NameProbes, ProbeSettings};
 use tidegate_acme::AcmePlan;
@@ -28,7 +29,11 @@ pub struct AcmeProbes {
 
 impl AcmeProbes {
     /// Runs all probes. Without ACME names, it does nothing. `node_pid` is the node on this host.
-    pub(super) fn gather(plan: &AcmePlan, node_pid: Option<u32>) -> AcmeProbes {
+    pub(super) fn gather(
+        plan: &AcmePlan,
+        state_dir: Option<&Path>,
+        node_pid: Option<u32>,
+    ) -> AcmeProbes {
         if plan.names.is_empty() {
             return AcmeProbes::default();
         }
@@ -48,7 +53,6 @@ impl AcmeProbes {
                 ..Finding::default()
             }],
         });
-        let state_dir = plan.state_dir.as_deref();
         probes.findings.extend(state_dir.and_then(|dir| storage::check(dir, node_pid)));
         probes
     }

@@ -35,7 +35,9 @@ pub(super) fn run(args: &ExportArgs) -> Result<(), CliError> {
         Ok(address) => address.to_canonical().to_string(),
         Err(_) => args.name.trim_end_matches('.').to_ascii_lowercase(),
     };
-    let issued = find(&args.state.load()?, &name, time::unix_ms())?;
+    let (dir, plan) = args.state.load()?;
+    let dir = dir.ok_or_else(|| failed("the file sets `state_dir: none`"))?;
+    let issued = find(&dir, &plan, &name, time::unix_ms())?;
     let key = rcgen::KeyPair::try_from(issued.key.expose()).map_err(failed)?;
     let key = Zeroizing::new(key.serialize_pem());
     let has_changed = write(&args.dir, &[("privkey.pem", &key), ("fullchain.pem", &issued.chain)])
@@ -45,8 +47,7 @@ pub(super) fn run(args: &ExportArgs) -> Result<(), CliError> {
 
 /// Returns the stored certificate and key that a node would serve for `name`. Damaged records are
 /// skipped with a note. Fails if the store is unreadable or has no unexpired certificate.
-fn find(plan: &AcmePlan, name: &str, now_ms: u64) -> Result<Issued, CliError> {
-    let dir = plan.state_dir.as_deref().ok_or_else(|| failed("the file sets `state_dir: none`"))?;
+fn find(dir: &Path, plan: &AcmePlan, name: &str, now_ms: u64) -> Result<Issued, CliError> {
     let (mut replica, key) = (Replica::default(), RecordKey::certificate("", name));
     // Without `on_demand`, the replica ranks the records of such a name like any others.
     replica.configure(&AcmePlan { on_demand: None, ..plan.clone() }, now_ms);

@@ -211,7 +211,7 @@ fn serves_without(pool: &Pool, status: &BackendStatus, removed: &Endpoint, reach
 /// Returns a warning to append to the response if neither the disk nor a peer would preserve
 /// overrides across a restart.
 pub(crate) fn persistence_warning(boot_plan: &Plan, cluster: Option<&Cluster>) -> Option<String> {
-    if boot_plan.acme.state_dir.is_some() || cluster.is_some_and(Cluster::has_active_peer) {
+    if boot_plan.state_dir.is_some() || cluster.is_some_and(Cluster::has_active_peer) {
         return None;
     }
     let reason = "it has neither peers nor a `state_dir`";

@@ -34,7 +34,7 @@ pub(super) struct LayoutToSave(Mutex<Option<Arc<[u8]>>>);
 
 impl LayoutStore {
     pub(crate) fn new(plan: &Plan) -> Self {
-        let dir = plan.acme.state_dir.clone();
+        let dir = plan.state_dir.clone();
         LayoutStore { file: StateFile::new(dir, POLICY, LayoutToSave::default()) }
     }
 

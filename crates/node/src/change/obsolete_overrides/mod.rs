@@ -71,7 +71,7 @@ impl ObsoleteOverrides {
     }
 
     /// Ends the overrides that match no node's configuration, so that they cannot apply again.
-    pub(super) async fn end_obsolete_overrides(&self) {
+    pub(crate) async fn end_obsolete_overrides(&self) {
         tokio::join!(
             self.end_obsolete_splits(),
             self.end_obsolete_backend_overrides(),

@@ -30,7 +30,7 @@ impl PreviousUsage {
     pub(crate) fn read(plan: &Plan) -> Option<Self> {
         let dir: &Path = match &plan.cluster {
             Some(cluster) => cluster.state_dir.as_deref()?,
-            None => plan.acme.state_dir.as_deref()?,
+            None => plan.state_dir.as_deref()?,
         };
         let bytes = usage_store::read(&USAGE.path(dir)).ok()?;
         let SavedIds { ids, has_owner_table } = usage_file::read_ids(&bytes).ok()?;

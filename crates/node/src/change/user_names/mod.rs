@@ -39,7 +39,7 @@ struct CurrentUsers(Mutex<Vec<RuleUsers>>);
 
 impl UserNames {
     pub(crate) fn open(boot_plan: &Plan) -> Self {
-        let dir = boot_plan.acme.state_dir.clone();
+        let dir = boot_plan.state_dir.clone();
         let saved = dir.as_ref().map(|dir| json::load(dir, &USER_PREFIXES)).unwrap_or_default();
         UserNames {
             file: StateFile::new(dir, POLICY, CurrentUsers(Mutex::new(saved))),

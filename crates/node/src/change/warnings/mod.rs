@@ -18,13 +18,13 @@ const MAX_WARNINGS: usize = 20;
 #[derive(Default)]
 pub(crate) struct ChangeWarnings {
     /// Affected overrides, services without instances, unusable certificates, and lost rate limit usage.
-    pub(super) routing: Vec<String>,
+    pub(crate) routing: Vec<String>,
     /// A summary of the new backend names that do not resolve.
-    pub(super) unresolved_names: Option<String>,
+    pub(crate) unresolved_names: Option<String>,
 }
 
 /// Formats the warnings that `tidegate check` would print for `file`.
-pub(super) fn validation_warnings(warnings: &[ConfigError], file: &str) -> Vec<String> {
+pub(crate) fn validation_warnings(warnings: &[ConfigError], file: &str) -> Vec<String> {
     let listed = warnings.iter().take(MAX_WARNINGS);
     let mut lines: Vec<_> = listed.map(|warning| warning.format_with_file(file)).collect();
     if warnings.len() > MAX_WARNINGS {

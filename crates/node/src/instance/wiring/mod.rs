@@ -126,7 +126,7 @@ pub(super) fn services(
     if let Some(store) = &core.node.standalone_store {
         services.0.push(Box::new(store.clone()));
     }
-    if let Some(dir) = &core.node.config.boot_plan.acme.state_dir {
+    if let Some(dir) = &core.node.config.boot_plan.state_dir {
         let monitor = StateMonitor::new(&core.node, dir, services.state_files());
         services.0.push(Box::new(Arc::new(monitor)));
     }

@@ -79,7 +79,7 @@ impl Stores {
         let tails = Tails::new(plan).map_err(BootError::ReplicationKeys)?;
         let (discovery, discovery_file) = open_watches(plan, deps.resolver.clone());
         let flow_channel = flow_copies::open_channel(plan).map_err(BootError::ReplicationKeys)?;
-        let session_channel = sessions::open_channel(plan).map_err(BootError::ReplicationKeys)?;
+        let session_channel = sign_in::open_channel(plan).map_err(BootError::ReplicationKeys)?;
         let channels = [
             keys.channel.clone(),
             shared_config.as_ref().map(|shared| shared.channel.clone()),

@@ -73,7 +73,7 @@ impl Service for Arc<AcmeService> {
     }
 
     fn report_loaded(&self, state: &mut LoadedState) {
-        state.state_dir.clone_from(&self.node.config.boot_plan.acme.state_dir);
+        state.state_dir.clone_from(&self.node.config.boot_plan.state_dir);
         state.missing_certificates = self.acme.names(false);
     }
 
@@ -113,7 +113,7 @@ impl Acme {
     /// Rejects an upgrade that switches to another `state_dir`, if that directory lacks a
     /// certificate that this process has.
     fn check_successor(&self, boot_plan: &Plan, next: &LoadedState) -> Result<(), String> {
-        if path_differs(boot_plan.acme.state_dir.as_ref(), next.state_dir.as_ref()) {
+        if path_differs(boot_plan.state_dir.as_ref(), next.state_dir.as_ref()) {
             let issued = self.names(true);
             if let Some(name) = next.missing_certificates.iter().find(|n| issued.contains(n)) {
                 return Err(format!(

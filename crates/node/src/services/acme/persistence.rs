@@ -22,7 +22,7 @@ impl Acme {
     /// Manages the names of `plan`. On return, each has a stored or a self-signed certificate.
     pub(super) async fn configure(self: &Arc<Self>, plan: &Plan) {
         let is_used = plan.acme.may_order() || !plan.acme.dns_hooks.is_empty();
-        if is_used && let Some(state_dir) = &plan.acme.state_dir {
+        if is_used && let Some(state_dir) = &plan.state_dir {
             self.store.get_or_init(|| Store::new(state_dir));
         }
         let (added, has_new_directory) = {

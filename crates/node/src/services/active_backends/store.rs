@@ -28,7 +28,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// Adds the choices in the file to `overrides`. A member of a cluster does so only at its first
 /// start, because no release updates the file in a cluster.
 pub(crate) fn import_file(plan: &Plan, overrides: &Overrides) {
-    let Some(dir) = &plan.acme.state_dir else { return };
+    let Some(dir) = &plan.state_dir else { return };
     if plan.cluster.is_some() && OWNER.path(dir).exists() {
         return;
     }
@@ -40,7 +40,7 @@ pub(crate) fn import_file(plan: &Plan, overrides: &Overrides) {
 
 /// The path of the file, if it exists.
 pub(super) fn existing_file(plan: &Plan) -> Option<PathBuf> {
-    let path = ACTIVE_BACKENDS.path(plan.acme.state_dir.as_ref()?);
+    let path = ACTIVE_BACKENDS.path(plan.state_dir.as_ref()?);
     path.exists().then_some(path)
 }
 

@@ -23,7 +23,7 @@ pub(super) fn describe(plan: &Plan) -> Settings {
         ("access_log", presence(plan.access_log.is_some())),
         ("geoip", presence(!plan.geoip_files.is_empty())),
         ("tracing", presence(plan.tracing.is_some())),
-        ("state_dir", presence(plan.acme.state_dir.is_some())),
+        ("state_dir", presence(plan.state_dir.is_some())),
         ("cluster.forget_after", forget_after.unwrap_or_else(|| NOT_SET.to_owned())),
     ];
     if let Some(log) = &plan.access_log {

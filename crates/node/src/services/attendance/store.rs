@@ -23,7 +23,7 @@ const POLICY: SavePolicy = SavePolicy {
 pub(super) type RegisterFile = Arc<StateFile<Mutex<Register>>>;
 
 pub(super) fn create(plan: &Plan) -> RegisterFile {
-    StateFile::new(plan.acme.state_dir.clone(), POLICY, Mutex::default())
+    StateFile::new(plan.state_dir.clone(), POLICY, Mutex::default())
 }
 
 pub(super) fn load(file: &RegisterFile) -> Register {

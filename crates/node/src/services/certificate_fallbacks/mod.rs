@@ -54,7 +54,7 @@ impl CertificateFallbacks {
         managed: Arc<ManagedCertificates>,
         listeners: Arc<tokio::sync::Mutex<Listeners>>,
     ) -> Self {
-        let file = FallbackStore::open(config.boot_plan.acme.state_dir.clone());
+        let file = FallbackStore::open(config.boot_plan.state_dir.clone());
         CertificateFallbacks {
             config,
             acme,

@@ -32,7 +32,7 @@ pub(crate) struct RevocationLog {
 impl RevocationLog {
     /// `revocations` is the set that the workers read.
     pub(crate) fn new(plan: &Plan, revocations: Arc<Revocations>) -> Self {
-        let file = StateFile::new(plan.acme.state_dir.clone(), POLICY, revocations);
+        let file = StateFile::new(plan.state_dir.clone(), POLICY, revocations);
         RevocationLog { file, changes: watch::Sender::new(()) }
     }
 

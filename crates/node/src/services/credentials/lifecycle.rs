@@ -146,10 +146,8 @@ impl CredentialService {
 
     /// Rejects an upgrade that switches to a `state_dir` without the current entries.
     fn check_successor(&self, next: &LoadedState) -> Result<(), String> {
-        let is_moved = path_differs(
-            self.node.config.boot_plan.acme.state_dir.as_ref(),
-            next.state_dir.as_ref(),
-        );
+        let is_moved =
+            path_differs(self.node.config.boot_plan.state_dir.as_ref(), next.state_dir.as_ref());
         if is_moved && next.credential_entries < Some(self.store.entry_count()) {
             let error = "the new `state_dir` lacks API keys or tokens; copy the directory first";
             return Err(error.to_owned());

@@ -72,7 +72,7 @@ impl CredentialStore {
     ) -> Result<Self, BootError> {
         let channel = peer_channels::open(PROTOCOL, plan).map_err(BootError::ReplicationKeys)?;
         let mut damage = None;
-        let replica = match &plan.acme.state_dir {
+        let replica = match &plan.state_dir {
             None => Err("`state_dir`"),
             Some(_) if plan.cluster.is_some() && channel.is_none() => Err("`cluster.keys_file`"),
             Some(dir) => {

@@ -24,7 +24,7 @@ const SAVE_POLICY: SavePolicy = SavePolicy {
 
 /// Creates the watches, and the file that follows their lists.
 pub(crate) fn open_watches(plan: &Plan, resolver: Resolver) -> (Arc<Watches>, Arc<StateFile>) {
-    let file = StateFile::new(plan.acme.state_dir.clone(), SAVE_POLICY, ListsToSave::default());
+    let file = StateFile::new(plan.state_dir.clone(), SAVE_POLICY, ListsToSave::default());
     let changed = Arc::clone(&file);
     let watches = Arc::new(Watches::new(plan, resolver, move || changed.mark_changed()));
     *file.source().0.lock() = Arc::downgrade(&watches);

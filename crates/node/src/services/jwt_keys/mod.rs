@@ -46,7 +46,7 @@ impl JwtKeys {
     pub(crate) fn new(plan: &Plan, deps: &RuleDeps) -> Arc<JwtKeys> {
         Arc::new(JwtKeys {
             registry: Arc::clone(&deps.jwt_keys),
-            fetcher: Fetcher::new(deps.resolver.clone(), plan.acme.state_dir.clone()),
+            fetcher: Fetcher::new(deps.resolver.clone(), plan.state_dir.clone()),
             active: Mutex::default(),
         })
     }

@@ -32,7 +32,7 @@ pub(crate) struct Maintenance {
 
 impl Maintenance {
     pub(crate) fn new(plan: &Plan, name: &NodeName) -> Maintenance {
-        let file = StateFile::new(plan.acme.state_dir.clone(), POLICY, Mutex::default());
+        let file = StateFile::new(plan.state_dir.clone(), POLICY, Mutex::default());
         Maintenance { local: name.to_string(), file, switching: tokio::sync::Mutex::default() }
     }
 

@@ -42,7 +42,7 @@ struct LocalUsage {
 
 impl StandaloneUsage {
     pub(crate) fn new(plan: &Plan, limiters: Arc<LimiterRegistry>, is_successor: bool) -> Self {
-        let dir = if plan.cluster.is_none() { plan.acme.state_dir.clone() } else { None };
+        let dir = if plan.cluster.is_none() { plan.state_dir.clone() } else { None };
         let usage = LocalUsage { limiters, saved_admissions: AtomicU64::new(0) };
         StandaloneUsage { file: StateFile::new(dir, POLICY, usage), is_successor }
     }

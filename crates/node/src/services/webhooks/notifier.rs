@@ -84,7 +84,7 @@ pub(crate) async fn report_problems<F: Future<Output = Option<Overview>>>(
 impl Notifier {
     pub(crate) fn new(node: Arc<NodeHandles>, name: NodeName, resolver: Resolver) -> Self {
         let file =
-            StateFile::new(node.config.plan().acme.state_dir.clone(), POLICY, Channels::default());
+            StateFile::new(node.config.plan().state_dir.clone(), POLICY, Channels::default());
         Notifier {
             node,
             name: name.to_string(),

@@ -8,7 +8,6 @@ mod public_ca;
 
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use tidegate_acme::{
@@ -28,11 +27,10 @@ pub(in crate::validate) fn plan(
     file: &File,
     rules: &mut [(usize, RuleSpec)],
     routes: &RoutesByRule<'_>,
-    state_dir: Option<PathBuf>,
     diagnostics: &mut Diagnostics<'_>,
 ) -> AcmePlan {
     let dns_hooks = dns::hooks(file, diagnostics);
-    let mut plan = AcmePlan { state_dir, dns_hooks, ..AcmePlan::default() };
+    let mut plan = AcmePlan { dns_hooks, ..AcmePlan::default() };
     let listeners = Listeners::new(rules);
     let mut accounts: HashMap<String, (usize, Arc<IssuerPlan>)> = HashMap::new();
     let mut rule_by_name: HashMap<String, usize> = HashMap::new();

@@ -48,7 +48,7 @@ impl Acme {
     /// Finds the names whose files were removed during a restart, or by the change that enables
     /// `on_demand`.
     pub(in crate::services::acme) async fn load_removed_files(&self, plan: &Plan) {
-        let Some(dir) = plan.acme.state_dir.clone() else { return };
+        let Some(dir) = plan.state_dir.clone() else { return };
         let saved = spawn_blocking(move || load_saved(&dir)).await.unwrap_or_default();
         let rules = plan.rules.iter().filter(|rule| rule.acme_on_demand);
         let earlier = rules.filter_map(|rule| saved.get(&rule.name)).flatten();
