@@ -261,7 +261,9 @@ pub enum StreamEvent<'a> {
     Connected,
     /// Bytes arrived.
     Bytes(&'a [u8]),
-    /// The stream closed for the given reason.
+    /// The peer has closed the stream.
+    Eof,
+    /// The stream failed for the given reason.
     Closed(&'a str),
 }
 

@@ -296,6 +296,7 @@ impl<'a> AgentLoop<'a> {
             SocketEvent::Rejected => StreamEvent::Rejected,
             SocketEvent::Connected => StreamEvent::Connected,
             SocketEvent::Bytes(bytes) => StreamEvent::Bytes(bytes),
+            SocketEvent::Eof => StreamEvent::Eof,
             SocketEvent::Closed(reason) => StreamEvent::Closed(reason),
             SocketEvent::Accepted(from) => StreamEvent::Accepted { from: *from },
         };

@@ -26,9 +26,6 @@ pub(crate) const MAX_CONCURRENT_CALLS: usize = 4;
 /// Maximum queued incoming requests. Further requests are rejected.
 const MAX_QUEUED_REQUESTS: usize = 16;
 
-/// The error text for a stream that the peer closed.
-pub const CLOSED_BY_PEER: &str = "connection closed by peer";
-
 /// One peer's result for a call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerResponse {
@@ -59,18 +56,15 @@ pub enum CallError {
     /// The peer's metadata has not arrived yet, because one of the two nodes has just joined.
     #[error("cannot be queried: its push/pull address is not known yet")]
     AddressUnknown,
+    /// The peer was reached and closed the stream, as it does if the caller is not one of its members.
+    #[error("cannot be queried: connection closed by peer")]
+    ClosedByPeer,
     /// The call failed in transit.
     #[error("cannot be queried: {0}")]
     Failed(String),
 }
 
 impl CallError {
-    /// Whether the peer was reached and closed the stream, as it does when it does not consider the
-    /// caller a member.
-    pub fn is_closed_by_peer(&self) -> bool {
-        matches!(self, CallError::Failed(message) if message == CLOSED_BY_PEER)
-    }
-
     /// Returns the wire error code, or `None` for an error that a peer cannot send.
     pub(crate) fn code(&self) -> Option<u8> {
         match self {

@@ -195,11 +195,15 @@ impl GossipMachine {
                     }
                 }
             }
-            StreamEvent::Closed(reason) => {
-                if let Some(state) = self.push_pulls.streams.remove(&stream) {
-                    self.fail_stream(now, stream, state, reason);
+            StreamEvent::Eof => match self.push_pulls.streams.remove(&stream) {
+                Some(StreamState { call: Some(call), .. }) => {
+                    self.outputs.push_back(Output::Close { stream, graceful: false });
+                    self.end_call(call, Some(CallError::ClosedByPeer));
                 }
-            }
+                Some(state) => self.fail_stream(now, stream, state, "connection closed by peer"),
+                None => {}
+            },
+            StreamEvent::Closed(reason) => self.abort_stream(now, stream, reason),
         }
     }
 

@@ -16,7 +16,6 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 
 use super::push_pull::{EXCHANGE_TIMEOUT, StreamId};
-use crate::calls::CLOSED_BY_PEER;
 
 const LOG: &str = "tidegate::cluster::streams";
 
@@ -50,6 +49,7 @@ pub(crate) enum SocketEvent {
     Rejected,
     Connected,
     Bytes(Vec<u8>),
+    Eof,
     Closed(String),
 }
 
@@ -230,23 +230,23 @@ async fn run_stream(
     events: Sender<(StreamId, SocketEvent)>,
 ) {
     let mut buffer = vec![0; READ_BUFFER_SIZE];
-    let close_reason = loop {
+    let end = loop {
         tokio::select! {
             read = socket.read(&mut buffer) => match read {
-                Ok(0) => break CLOSED_BY_PEER.to_owned(),
+                Ok(0) => break SocketEvent::Eof,
                 Ok(length) => {
                     let event = SocketEvent::Bytes(buffer[..length].to_vec());
                     if events.send((stream, event)).await.is_err() {
                         return;
                     }
                 }
-                Err(error) => break error.to_string(),
+                Err(error) => break SocketEvent::Closed(error.to_string()),
             },
             bytes = write_queue.recv() => match bytes {
                 Some(bytes) => match timeout(EXCHANGE_TIMEOUT, socket.write_all(&bytes)).await {
                     Ok(Ok(())) => {}
-                    Ok(Err(error)) => break error.to_string(),
-                    Err(_) => break "write timed out".to_owned(),
+                    Ok(Err(error)) => break SocketEvent::Closed(error.to_string()),
+                    Err(_) => break SocketEvent::Closed("write timed out".to_owned()),
                 },
                 None => {
                     // Closing with unread data would send a TCP reset and could discard the last
@@ -262,5 +262,5 @@ async fn run_stream(
             },
         }
     };
-    let _ = events.send((stream, SocketEvent::Closed(close_reason))).await;
+    let _ = events.send((stream, end)).await;
 }

@@ -808,7 +808,7 @@ impl Fabric {
             StreamMessage::Closed => {
                 self.stream_peers.remove(&to);
                 self.last_stream_arrival.remove(&to);
-                StreamEvent::Closed("connection closed by peer")
+                StreamEvent::Eof
             }
             StreamMessage::Bytes(bytes) => {
                 for event in bytes.chunks(16 << 10).map(StreamEvent::Bytes) {

@@ -19,13 +19,13 @@ use serde::{Deserialize, Serialize};
 use tidegate_admin::api_types::{AbsentPeerLink, PeerLink, PeerLinks};
 use tidegate_base::common::{NodeId, NodeName, time};
 use tidegate_cluster::calls::MAX_QUERIED_PEERS;
-use tidegate_cluster::{AbsentPeer, CallError, Cluster, PeerResponse, resolve_seeds};
+use tidegate_cluster::{AbsentPeer, CallError, Cluster, resolve_seeds};
 use tidegate_net::Resolver;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::peers::peer_calls::{PeerQuery, parse_envelope};
+use crate::peers::peer_calls::{PeerError, PeerQuery, Reply, Target};
 use crate::state::NodeHandles;
 
 /// Time allowed for a peer's callback. It must be shorter than the caller's timeout.
@@ -70,14 +70,10 @@ impl Connectivity {
         let Some(cluster) = &self.node.cluster else { return ConnectivityReport::default() };
         let contacts = cluster.contacts();
         let caller = contacts.iter().find(|contact| contact.node.to_string() == id);
-        let Ok(query) = serde_json::to_vec(&PeerQuery::Time) else {
-            return ConnectivityReport::default();
-        };
         let (name, started) = (NodeName::from(name), time::unix_ms());
         let callback = async {
-            let callback = cluster.call_peers(Some(&name), query);
-            let responses = timeout(CALLBACK_TIMEOUT, callback).await;
-            (responses, started.midpoint(time::unix_ms()))
+            let callback = self.node.peers.call_one::<u64>(&name, &PeerQuery::Time);
+            (timeout(CALLBACK_TIMEOUT, callback).await, started.midpoint(time::unix_ms()))
         };
         let pinging = async {
             if let Some(caller) = caller {
@@ -88,18 +84,14 @@ impl Connectivity {
             let contact = contacts.iter().find(|contact| contact.node.to_string() == id)?;
             contact.last_received.map(seconds_since)
         };
-        let ((responses, midpoint_ms), heard_s) = tokio::join!(callback, pinging);
-        let response =
-            responses.map(|responses| responses.into_iter().next().map(|peer| peer.result));
+        let ((response, midpoint_ms), heard_s) = tokio::join!(callback, pinging);
         let (ahead_ms, callback_error) = match response {
-            Ok(Some(Ok(response))) => match parse_envelope::<u64>(&response) {
-                Ok(caller_time_ms) => {
-                    (Some(caller_time_ms.cast_signed() - midpoint_ms.cast_signed()), None)
-                }
-                Err(error) => (None, Some(error)),
-            },
-            Ok(Some(Err(error))) => (None, transport_error(&error)),
-            Ok(None) => (None, Some("does not list this node as a member".to_owned())),
+            Ok(Ok(caller_ms)) => (Some(caller_ms.cast_signed() - midpoint_ms.cast_signed()), None),
+            Ok(Err(PeerError::NotAMember)) => {
+                (None, Some("does not list this node as a member".to_owned()))
+            }
+            Ok(Err(error @ PeerError::NoResponse(_))) => (None, transport_error(&error)),
+            Ok(Err(error)) => (None, Some(error.to_string())),
             Err(_) => (None, Some(format!("did not respond within {CALLBACK_TIMEOUT:?}"))),
         };
         ConnectivityReport { heard_s, ahead_ms, fault: callback_error, pinged: caller.is_some() }
@@ -116,7 +108,6 @@ impl Connectivity {
         };
         let query =
             PeerQuery::Hearing { id: local.node_id.to_string(), name: local.name.to_string() };
-        let query = serde_json::to_vec(&query).unwrap_or_default();
         let started = time::now();
         ping(cluster, None).await;
         tokio::time::sleep(PING_REPLY_TIMEOUT).await;
@@ -128,7 +119,7 @@ impl Connectivity {
         }
         let absent = absent.into_iter().take(MAX_QUERIED_PEERS).map(probe_absent_peer);
         let (responses, mut absent, required) = tokio::join!(
-            cluster.call_peers(None, query),
+            self.node.peers.call::<ConnectivityReport>(Target::All, &query),
             join_all(absent),
             self.required_seeds(cluster)
         );
@@ -140,17 +131,15 @@ impl Connectivity {
         let last_received: HashMap<NodeId, _> =
             contacts.map(|peer| (peer.node, peer.last_received)).collect();
         let mut peers = Vec::new();
-        for PeerResponse { node, result: response } in responses {
+        for Reply { node, result: response } in responses {
             let member = members.iter().find(|member| member.name == node && !member.is_local);
             let received_at = member.and_then(|member| *last_received.get(&member.node_id)?);
             let received_from_peer = received_at.is_some_and(|received_at| received_at >= started);
-            let response = response.map(|response| parse_envelope::<ConnectivityReport>(&response));
-            let report = match &response {
-                Ok(Ok(report)) => Some(report),
-                _ => None,
-            };
-            let (mut reached, reached_back) = reachability(report, received_from_peer);
-            if received_from_peer && response.as_ref().is_err_and(CallError::is_closed_by_peer) {
+            let (mut reached, reached_back) =
+                reachability(response.as_ref().ok(), received_from_peer);
+            if received_from_peer
+                && matches!(response, Err(PeerError::NoResponse(CallError::ClosedByPeer)))
+            {
                 // The peer is alive but has declared this node failed, so it receives nothing from
                 // it.
                 reached = Some(false);
@@ -164,14 +153,13 @@ impl Connectivity {
                 ..PeerLink::default()
             };
             match response {
-                Ok(Ok(report)) => {
+                Ok(report) => {
                     link.asked = true;
                     link.hears_s = report.heard_s;
                     // The peer reports how far this node's clock is ahead of its own.
                     link.clock_ahead_ms = report.ahead_ms.map(|ahead_ms| -ahead_ms);
                     link.fault_back = report.fault;
                 }
-                Ok(Err(error)) => link.unasked = Some(error),
                 Err(error) => match transport_error(&error) {
                     Some(cause) => link.fault = Some(cause),
                     None => link.unasked = Some(error.to_string()),
@@ -233,11 +221,10 @@ async fn is_hung(mut stream: TcpStream) -> bool {
 }
 
 /// Describes `error` if it is a transport failure. Returns `None` if the peer itself declined.
-fn transport_error(error: &CallError) -> Option<String> {
-    let is_transport_failure =
-        matches!(error, CallError::TimedOut | CallError::AddressUnknown | CallError::Failed(_))
-            && !error.is_closed_by_peer();
-    is_transport_failure.then(|| error.to_string())
+fn transport_error(error: &PeerError) -> Option<String> {
+    use CallError::{AddressUnknown, Failed, TimedOut};
+    matches!(error, PeerError::NoResponse(TimedOut | AddressUnknown | Failed(_)))
+        .then(|| error.to_string())
 }
 
 /// Returns whether datagrams reached the peer and whether its datagrams reached this node. Each

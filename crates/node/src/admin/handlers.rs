@@ -181,8 +181,7 @@ serve! {
     };
     GetFloatingIps => |api, ()| Ok(api.floating_ips.view());
     MoveFloatingIp => |api, request| {
-        let cluster = api.node.cluster.as_deref();
-        let done = api.floating_ips.move_address(cluster, request.address, request.node).await?;
+        let done = api.floating_ips.move_address(&api.node, request.address, request.node).await?;
         Ok(Done { done })
     };
     GetConfigHistory => |api, ()| {

@@ -44,9 +44,9 @@ pub(super) async fn fetch_page(
 ) -> Result<(Vec<u8>, Option<UsageCursor>), String> {
     let mut retries = 0;
     let page: UsagePage = loop {
-        match peers.query_peer(peer, &PeerQuery::UsagePage(start)).await {
+        match peers.call_one(peer, &PeerQuery::UsagePage(start)).await {
             Err(_) if retries < MAX_RETRIES => retries += 1,
-            result => break result?,
+            result => break result.map_err(|error| error.to_string())?,
         }
         tokio::time::sleep(RETRY_DELAY).await;
     };

@@ -6,11 +6,11 @@
 
 use std::time::Duration;
 
-use tidegate_cluster::{CallError, MemberView, PeerResponse};
+use tidegate_cluster::CallError;
 use tokio::time::{sleep, timeout};
 
 use super::fanout;
-use super::peer_calls::{PeerClient, PeerQuery};
+use super::peer_calls::{PeerClient, PeerError, PeerQuery, Reply, Target};
 
 /// The maximum wait, including the probes themselves.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -27,10 +27,10 @@ impl PeerClient {
     /// Waits until this node and each live peer know each other. In a large cluster, one response is
     /// sufficient. Call this before a query whose result the node needs before it serves clients.
     pub(crate) async fn wait_until_known(&self) {
-        let select = |peers: &mut Vec<&MemberView>| peers.truncate(SAMPLE_SIZE);
         probe_until_known(|| async move {
             let is_large = fanout::is_large(self.peer_count());
-            is_known(&self.call_representatives(&PeerQuery::Time, select).await, is_large)
+            let target = Target::Sample(&mut |peers| peers.truncate(SAMPLE_SIZE));
+            is_known(&self.call(target, &PeerQuery::Time).await, is_large)
         })
         .await;
     }
@@ -49,19 +49,20 @@ async fn probe_until_known<F: Future<Output = bool>>(mut probe: impl FnMut() -> 
 }
 
 /// Whether the `responses` to a probe end the wait.
-fn is_known(responses: &[PeerResponse], is_large_cluster: bool) -> bool {
+fn is_known(responses: &[Reply<u64>], is_large_cluster: bool) -> bool {
     if is_large_cluster {
         return responses.iter().any(|response| response.result.is_ok());
     }
     let mut errors = responses.iter().filter_map(|response| response.result.as_ref().err());
-    !errors.any(|error| *error == CallError::AddressUnknown || error.is_closed_by_peer())
+    !errors.any(|error| {
+        matches!(error, PeerError::NoResponse(CallError::AddressUnknown | CallError::ClosedByPeer))
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use std::future::{pending, ready};
 
-    use tidegate_cluster::calls::CLOSED_BY_PEER;
     use tokio::time::Instant;
 
     use super::*;
@@ -69,16 +70,19 @@ mod tests {
     #[test]
     fn small_cluster_waits_for_all_live_peers_and_large_cluster_for_one() {
         let failed = |reason: &str| Err(CallError::Failed(reason.to_owned()));
-        let (ok, unknown) = (Ok(Vec::new()), Err(CallError::AddressUnknown));
+        let (ok, unknown) = (Ok(0), Err(CallError::AddressUnknown));
         for (results, small, large) in [
             (vec![ok.clone(), ok.clone()], true, true),
             (vec![ok.clone(), unknown.clone()], false, true),
-            (vec![ok, failed(CLOSED_BY_PEER)], false, true),
+            (vec![ok, Err(CallError::ClosedByPeer)], false, true),
             (vec![unknown, failed("connection refused")], false, false),
             (vec![Err(CallError::TimedOut), failed("connection refused")], true, false),
             (Vec::new(), true, false),
         ] {
-            let response = |result| PeerResponse { node: "lb".into(), result };
+            let response = |result: Result<u64, CallError>| Reply {
+                node: "lb".into(),
+                result: result.map_err(PeerError::from),
+            };
             let responses = Vec::from_iter(results.into_iter().map(response));
             let known = [false, true].map(|is_large| is_known(&responses, is_large));
             assert_eq!(known, [small, large], "{responses:?}");

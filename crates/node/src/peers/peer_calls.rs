@@ -1,7 +1,7 @@
 //! Queries between nodes, which let any node report on and act on the whole cluster.
 //!
 //! To add a query, add a variant to [`PeerQuery`] and an arm to `admin/peer_queries.rs`, and send it
-//! with [`PeerClient::query_all`]. Queries and responses are JSON, so both can gain fields. [`PeerClient`]
+//! with [`PeerClient::call`]. Queries and responses are JSON, so both can gain fields. [`PeerClient`]
 //! fetches a response over 1 MiB [in parts](super::large_responses).
 
 use std::collections::BTreeMap;
@@ -174,6 +174,65 @@ pub(crate) enum ResponseEnvelope {
     LargeResponse(LargeResponse),
 }
 
+/// The recipients of a query.
+pub(crate) enum Target<'a> {
+    /// All live peers.
+    All,
+    /// The live peers with this name.
+    Peer(&'a NodeName),
+    /// All live peers of a small cluster. In a large cluster, only the peers that the function leaves
+    /// in the list, which is in random order.
+    Sample(&'a mut (dyn FnMut(&mut Vec<&MemberView>) + Send)),
+}
+
+impl<'a> From<Option<&'a NodeName>> for Target<'a> {
+    fn from(peer: Option<&'a NodeName>) -> Self {
+        peer.map_or(Target::All, Target::Peer)
+    }
+}
+
+/// The result of a query at one peer.
+#[derive(Debug)]
+pub(crate) struct Reply<T> {
+    pub(crate) node: NodeName,
+    pub(crate) result: Result<T, PeerError>,
+}
+
+impl<T: DeserializeOwned> Reply<T> {
+    fn parse(PeerResponse { node, result }: PeerResponse) -> Self {
+        Reply {
+            node,
+            result: result.map_err(PeerError::from).and_then(|body| parse_envelope(&body)),
+        }
+    }
+}
+
+/// The reason that a query has no result. The message follows the peer's name.
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+pub(crate) enum PeerError {
+    #[error(transparent)]
+    NoResponse(CallError),
+    #[error("is not reachable")]
+    NotAMember,
+    /// The peer runs a version that lacks the query.
+    #[error("{}", CallError::Unsupported)]
+    Unsupported,
+    /// The peer has run the query, which failed with this message.
+    #[error("{0}")]
+    Refused(String),
+    #[error("sent a response that this node cannot parse: {0}")]
+    Invalid(String),
+}
+
+impl From<CallError> for PeerError {
+    fn from(error: CallError) -> Self {
+        match error {
+            CallError::Unsupported => PeerError::Unsupported,
+            error => PeerError::NoResponse(error),
+        }
+    }
+}
+
 /// Sends queries to the other nodes. On a standalone node, no peer responds.
 pub(crate) struct PeerClient {
     name: NodeName,
@@ -186,12 +245,42 @@ impl PeerClient {
         PeerClient { name, cluster, transfer_slots: Semaphore::new(MAX_TRANSFERS) }
     }
 
-    /// Sends `query` to all live peers, or only to the peer named `to`.
-    pub(crate) async fn call_peers(
+    /// Sends `query` to `target`, and returns the result of each peer. A peer has 2 s to respond.
+    pub(crate) async fn call<T: DeserializeOwned>(
         &self,
-        to: Option<&NodeName>,
+        target: Target<'_>,
         query: &PeerQuery,
-    ) -> Vec<PeerResponse> {
+    ) -> Vec<Reply<T>> {
+        let responses = match target {
+            Target::Peer(name) => self.fetch(Some(name), query).await,
+            Target::Sample(select) if fanout::is_large(self.peer_count()) => {
+                let members = self.cluster.as_deref().map(Cluster::members).unwrap_or_default();
+                let mut peers = Vec::from_iter(members.iter());
+                peers.retain(|member| member.is_live_peer());
+                peers.shuffle(&mut rand::rng());
+                select(&mut peers);
+                let calls =
+                    Vec::from_iter(peers.iter().map(|peer| self.fetch(Some(&peer.name), query)));
+                join_all(calls).await.concat()
+            }
+            Target::All | Target::Sample(_) => self.fetch(None, query).await,
+        };
+        responses.into_iter().map(Reply::parse).collect()
+    }
+
+    /// Queries one peer. If several nodes have its name, a result is preferred to an error.
+    pub(crate) async fn call_one<T: DeserializeOwned>(
+        &self,
+        peer: &NodeName,
+        query: &PeerQuery,
+    ) -> Result<T, PeerError> {
+        let results =
+            self.call(Target::Peer(peer), query).await.into_iter().map(|reply| reply.result);
+        results.max_by_key(Result::is_ok).unwrap_or(Err(PeerError::NotAMember))
+    }
+
+    /// Fetches the encoded responses of all live peers, or only of the peer named `to`.
+    async fn fetch(&self, to: Option<&NodeName>, query: &PeerQuery) -> Vec<PeerResponse> {
         let mut responses = self.call_once(to, query).await;
         let (mut transfers, mut total_size) = (Vec::new(), 0_usize);
         for response in &mut responses {
@@ -248,40 +337,10 @@ impl PeerClient {
         }
     }
 
-    /// Sends `query` to all live peers of a small cluster. In a large cluster, it goes only to the
-    /// peers that `select` leaves in the list, which is in random order.
-    pub(crate) async fn call_representatives(
-        &self,
-        query: &PeerQuery,
-        select: impl FnOnce(&mut Vec<&MemberView>),
-    ) -> Vec<PeerResponse> {
-        let members = self.cluster.as_deref().map(Cluster::members).unwrap_or_default();
-        let mut peers = Vec::from_iter(members.iter());
-        peers.retain(|member| member.is_live_peer());
-        if !fanout::is_large(peers.len()) {
-            return self.call_peers(None, query).await;
-        }
-        peers.shuffle(&mut rand::rng());
-        select(&mut peers);
-        let calls =
-            Vec::from_iter(peers.iter().map(|peer| self.call_peers(Some(&peer.name), query)));
-        join_all(calls).await.concat()
-    }
-
     /// The number of live peers.
     pub(crate) fn peer_count(&self) -> usize {
         let members = self.cluster.as_deref().map(Cluster::members).unwrap_or_default();
         members.iter().filter(|member| member.is_live_peer()).count()
-    }
-
-    /// Queries one peer. An error is a phrase to display after the peer's name.
-    pub(crate) async fn query_peer<T: DeserializeOwned>(
-        &self,
-        peer: &NodeName,
-        query: &PeerQuery,
-    ) -> Result<T, String> {
-        let response = self.call_peers(Some(peer), query).await.pop().ok_or("is not reachable")?;
-        parse_envelope(&response.result.map_err(|error| error.to_string())?)
     }
 
     /// Presents the `local` result like the response of a peer.
@@ -289,7 +348,9 @@ impl PeerClient {
         &self,
         local: Result<impl Serialize, String>,
     ) -> NodeResponses<T> {
-        let local = local.and_then(|response| parse_payload(&to_json(&response)?));
+        let local = local.and_then(|response| {
+            serde_json::from_str(to_json(&response)?.get()).map_err(|error| error.to_string())
+        });
         let mut responses = NodeResponses { nodes: Vec::new(), missing: Vec::new() };
         add_response(&mut responses, self.name.to_string(), local);
         responses
@@ -303,13 +364,14 @@ impl PeerClient {
         local: Result<impl Serialize, String>,
     ) -> NodeResponses<T> {
         let mut responses = self.only_local(local);
-        let mut peers = self.call_peers(None, query).await;
-        peers.sort_by(|a, b| natural_order(&a.node.0, &b.node.0));
-        for PeerResponse { node, result: response } in peers {
-            let response = response
-                .map_err(|error| error.to_string())
-                .and_then(|response| parse_envelope(&response));
-            add_response(&mut responses, node.to_string(), response);
+        let mut replies = self.call(Target::All, query).await;
+        replies.sort_by(|a, b| natural_order(&a.node.0, &b.node.0));
+        for Reply { node, result } in replies {
+            add_response(
+                &mut responses,
+                node.to_string(),
+                result.map_err(|error| error.to_string()),
+            );
         }
         responses
     }
@@ -317,31 +379,6 @@ impl PeerClient {
 
 pub(crate) fn to_json(response: &impl Serialize) -> Result<Box<RawValue>, String> {
     to_raw_value(response).map_err(|error| error.to_string())
-}
-
-/// Parses a peer's response.
-///
-/// # Errors
-/// A phrase to display after the peer's name.
-pub(crate) fn parse_envelope<T: DeserializeOwned>(response: &[u8]) -> Result<T, String> {
-    match serde_json::from_slice(response) {
-        Ok(ResponseEnvelope::Answer(response)) => parse_payload(&response),
-        Ok(ResponseEnvelope::Refused(error)) => Err(error),
-        Ok(ResponseEnvelope::UnknownQuestion) => Err(CallError::Unsupported.to_string()),
-        Ok(ResponseEnvelope::LargeResponse(_)) => Err(CallError::TooLarge.to_string()),
-        Err(error) => Err(format!("sent a response that this node cannot parse: {error}")),
-    }
-}
-
-/// Sends `query` to the member `name`. Returns `None` unless exactly one member has that name.
-pub(crate) async fn call_member(
-    cluster: &Cluster,
-    name: &NodeName,
-    query: &PeerQuery,
-) -> Option<PeerResponse> {
-    let query = serde_json::to_vec(query).ok()?;
-    let mut responses = cluster.call_peers(Some(name), query).await;
-    if responses.len() == 1 { responses.pop() } else { None }
 }
 
 /// The large response that `response` announces, if any.
@@ -353,9 +390,14 @@ fn announcement(response: &PeerResponse) -> Option<LargeResponse> {
     }
 }
 
-fn parse_payload<T: DeserializeOwned>(response: &RawValue) -> Result<T, String> {
-    serde_json::from_str(response.get())
-        .map_err(|error| format!("sent a response that this node cannot parse: {error}"))
+fn parse_envelope<T: DeserializeOwned>(response: &[u8]) -> Result<T, PeerError> {
+    let invalid = |error: serde_json::Error| PeerError::Invalid(error.to_string());
+    match serde_json::from_slice(response).map_err(invalid)? {
+        ResponseEnvelope::Answer(payload) => serde_json::from_str(payload.get()).map_err(invalid),
+        ResponseEnvelope::Refused(error) => Err(PeerError::Refused(error)),
+        ResponseEnvelope::UnknownQuestion => Err(PeerError::Unsupported),
+        ResponseEnvelope::LargeResponse(_) => Err(CallError::TooLarge.into()),
+    }
 }
 
 fn add_response<T>(responses: &mut NodeResponses<T>, node: String, response: Result<T, String>) {

@@ -10,7 +10,7 @@ use tidegate_cluster::replication::{
 use tidegate_cluster::{MemberState, MemberView};
 
 use super::activation::Replicator;
-use crate::peers::peer_calls::{PeerQuery, call_member, parse_envelope};
+use crate::peers::peer_calls::{PeerQuery, Reply, Target};
 
 /// Maximum number of nodes that are contacted concurrently.
 pub(super) const MAX_CONCURRENT_REQUESTS: usize = 128;
@@ -112,11 +112,10 @@ impl Replicator {
     /// Finds out through a peer call whether `member` lacks shared configuration. The result is
     /// kept until the member restarts.
     async fn query_support(&self, member: &MemberView) -> Option<Objection> {
-        let cluster = self.node.cluster.as_deref()?;
-        let response = call_member(cluster, &member.name, &PeerQuery::SharedConfig).await?;
-        if parse_envelope::<bool>(&response.result.ok()?).ok()? {
-            return None;
-        }
+        let replies =
+            self.node.peers.call(Target::Peer(&member.name), &PeerQuery::SharedConfig).await;
+        // If several members have this name, a reply may not come from `member`.
+        let [Reply { result: Ok(false), .. }] = replies[..] else { return None };
         let objection =
             Objection::Unsupported("does not have `cluster.shared_config: true`".to_owned());
         self.shared.unsupported.lock().insert(actor(member), objection.clone());

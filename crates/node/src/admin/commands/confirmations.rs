@@ -10,14 +10,15 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tidegate_base::common::{NodeName, time};
+use tidegate_cluster::Cluster;
 use tidegate_cluster::calls::{MAX_QUERY_SIZE, RESPONSE_TIMEOUT};
 use tidegate_cluster::overrides::OverrideReceipt;
-use tidegate_cluster::{Cluster, PeerResponse};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use crate::peers::peer_calls::{PeerQuery, parse_envelope};
+use crate::peers::peer_calls::PeerQuery;
+use crate::state::NodeHandles;
 
 /// How long a command waits for a call that includes a peer that has failed before.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(250);
@@ -34,6 +35,7 @@ pub(super) type Unconfirmed = BTreeMap<String, String>;
 type Waiter = (OverrideReceipt, oneshot::Sender<Unconfirmed>);
 
 pub(crate) struct Confirmations {
+    node: Arc<NodeHandles>,
     cluster: Arc<Cluster>,
     waiting: Mutex<VecDeque<Waiter>>,
     failures: Mutex<RecentFailures>,
@@ -42,9 +44,10 @@ pub(crate) struct Confirmations {
 }
 
 impl Confirmations {
-    pub(crate) fn new(cluster: Arc<Cluster>) -> Arc<Self> {
+    pub(crate) fn new(node: Arc<NodeHandles>) -> Option<Arc<Self>> {
+        let cluster = node.cluster.clone()?;
         let (waiting, failures, probe) = Default::default();
-        Arc::new(Confirmations { cluster, waiting, failures, probe })
+        Some(Arc::new(Confirmations { node, cluster, waiting, failures, probe }))
     }
 
     /// Returns the active peers that have not confirmed `receipt`.
@@ -69,8 +72,8 @@ impl Confirmations {
         if receipts.is_empty() {
             return;
         }
-        let Ok(query) = serde_json::to_vec(&PeerQuery::OverridesArrived(receipts)) else { return };
-        let unconfirmed = self.query_peers(query, &mut probe).await;
+        let unconfirmed =
+            self.query_peers(&PeerQuery::OverridesArrived(receipts), &mut probe).await;
         for sender in senders {
             let _ = sender.send(unconfirmed.clone());
         }
@@ -93,7 +96,7 @@ impl Confirmations {
 
     async fn query_peers(
         self: &Arc<Self>,
-        query: Vec<u8>,
+        query: &PeerQuery,
         probe: &mut Option<JoinHandle<()>>,
     ) -> Unconfirmed {
         let mut peers = self.cluster.active_peer_names();
@@ -106,13 +109,13 @@ impl Confirmations {
             let (this, query) = (Arc::clone(self), query.clone());
             let (sender, result) = oneshot::channel();
             *probe =
-                Some(tokio::spawn(async move { _ = sender.send(this.call(None, query).await) }));
+                Some(tokio::spawn(async move { _ = sender.send(this.call(None, &query).await) }));
             if let Ok(Ok(unconfirmed)) = timeout(PROBE_TIMEOUT, result).await {
                 return unconfirmed;
             }
         }
         peers.retain(|peer| !unconfirmed.contains_key(&*peer.0));
-        let calls: Vec<_> = peers.iter().map(|peer| self.call(Some(peer), query.clone())).collect();
+        let calls: Vec<_> = peers.iter().map(|peer| self.call(Some(peer), query)).collect();
         for failures in join_all(calls).await {
             unconfirmed.extend(failures);
         }
@@ -120,9 +123,11 @@ impl Confirmations {
     }
 
     /// Calls one peer or all peers, and remembers the failures.
-    async fn call(&self, peer: Option<&NodeName>, query: Vec<u8>) -> Unconfirmed {
-        let responses = self.cluster.call_peers(peer, query).await;
-        let unconfirmed: Unconfirmed = responses.iter().filter_map(failure).collect();
+    async fn call(&self, peer: Option<&NodeName>, query: &PeerQuery) -> Unconfirmed {
+        let replies = self.node.peers.call::<bool>(peer.into(), query).await.into_iter();
+        let unconfirmed: Unconfirmed = replies
+            .filter_map(|reply| Some((reply.node.to_string(), reply.result.err()?.to_string())))
+            .collect();
         self.failures.lock().record_call(peer, unconfirmed.clone(), time::now());
         unconfirmed
     }
@@ -152,14 +157,6 @@ impl RecentFailures {
         self.peers.extend(failures);
         self.expires_at = Some(now + FAILURE_TTL);
     }
-}
-
-fn failure(response: &PeerResponse) -> Option<(String, String)> {
-    let reason = match &response.result {
-        Ok(body) => parse_envelope::<bool>(body).err()?,
-        Err(error) => error.to_string(),
-    };
-    Some((response.node.to_string(), reason))
 }
 
 #[cfg(test)]

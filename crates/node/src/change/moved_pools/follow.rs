@@ -24,7 +24,7 @@ use crate::change::route_table::{RouteTable, is_upstream};
 use crate::change::snapshots::SnapshotPublisher;
 use crate::overrides::pools::PoolOverrides;
 use crate::overrides::resolved_names::resolved_names;
-use crate::peers::peer_calls::{PeerQuery, parse_envelope};
+use crate::peers::peer_calls::{PeerError, PeerQuery, Reply, Target};
 use crate::services::{Hook, Service, Startup, done};
 use crate::state::{NodeHandles, Tasks};
 use crate::storage::state_file::StateFile;
@@ -239,18 +239,18 @@ impl MovedPools {
     }
 
     /// The routes of the peers that run another configuration.
-    async fn peer_tables(&self) -> Vec<(NodeName, Result<Option<RouteTable>, String>)> {
+    async fn peer_tables(&self) -> Vec<(NodeName, Result<Option<RouteTable>, PeerError>)> {
         if !self.has_differing_peer() {
             return Vec::new();
         }
         let digest = self.node.config.plan().digest.clone();
         let query = PeerQuery::PoolLayout { unless_digest: digest.clone() };
-        let select = |peers: &mut Vec<&MemberView>| keep_one_per_other_config(peers, &digest);
+        let target = Target::Sample(&mut |peers| keep_one_per_other_config(peers, &digest));
         let mut tables = Vec::new();
-        for response in self.node.peers.call_representatives(&query, select).await {
-            let body = response.result.map_err(|error| error.to_string());
-            let layout = body.and_then(|body| parse_envelope::<Option<PoolLayout>>(&body));
-            tables.push((response.node, layout.map(|layout| layout.map(PoolLayout::into_table))));
+        for Reply { node, result } in
+            self.node.peers.call::<Option<PoolLayout>>(target, &query).await
+        {
+            tables.push((node, result.map(|layout| layout.map(PoolLayout::into_table))));
         }
         tables
     }

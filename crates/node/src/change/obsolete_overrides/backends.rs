@@ -12,7 +12,7 @@ use super::warnings::override_warnings;
 use super::{LOG_TARGET, ObsoleteOverrides};
 use crate::change::pool_map::{PlanChange, PoolMap};
 use crate::change::route_table::RouteTable;
-use crate::peers::peer_calls::{PeerQuery, parse_envelope};
+use crate::peers::peer_calls::PeerQuery;
 
 impl ObsoleteOverrides {
     /// Lists the backend overrides that `change` ends, and those that mask it. `next_overrides` are
@@ -72,8 +72,7 @@ impl ObsoleteOverrides {
 
     /// Returns the `ids` that are obsolete on all active peers, or `None` if that is unknown.
     pub(super) async fn confirm_with_peers(&self, mut ids: HashSet<u64>) -> Option<HashSet<u64>> {
-        for response in self.survey(&PeerQuery::ObsoleteOverrides).await? {
-            let reported: HashSet<u64> = parse_envelope(&response.result.ok()?).ok()?;
+        for reported in self.survey::<HashSet<u64>>(&PeerQuery::ObsoleteOverrides).await? {
             ids.retain(|id| reported.contains(id));
         }
         Some(ids)

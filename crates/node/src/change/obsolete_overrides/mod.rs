@@ -14,11 +14,11 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tidegate_cluster::PeerResponse;
+use serde::de::DeserializeOwned;
 use tidegate_cluster::overrides::Overrides;
 
 use crate::overrides::pools::PoolOverrides;
-use crate::peers::peer_calls::PeerQuery;
+use crate::peers::peer_calls::{PeerQuery, Target};
 use crate::services::{Hook, Service, Startup, done};
 use crate::shared_config::SharedConfig;
 use crate::state::{NodeHandles, Tasks};
@@ -95,13 +95,17 @@ impl ObsoleteOverrides {
                 .is_none_or(|shared| shared.has_final_rules(&self.node.config.plan()))
     }
 
-    /// Queries the active peers. Returns `None` if this node may be in the minority of a partition.
-    async fn survey(&self, query: &PeerQuery) -> Option<Vec<PeerResponse>> {
+    /// Queries the active peers. Returns `None` if a query fails, or if this node may be in the
+    /// minority of a partition.
+    async fn survey<T: DeserializeOwned>(&self, query: &PeerQuery) -> Option<Vec<T>> {
         let Some(cluster) = self.node.cluster.as_deref() else { return Some(Vec::new()) };
-        let responses = cluster.call_peers(None, serde_json::to_vec(query).ok()?).await;
+        let responses = self.node.peers.call(Target::All, query).await;
         let may_be_minority = self.node.phase.is_waiting_for_peers(Some(cluster))
             || cluster.absent_peers().len() > responses.len();
-        (!may_be_minority).then_some(responses)
+        if may_be_minority {
+            return None;
+        }
+        responses.into_iter().map(|reply| reply.result.ok()).collect()
     }
 }
 

@@ -9,7 +9,7 @@ use tidegate_cluster::overrides::Split;
 use super::{LOG_TARGET, ObsoleteOverrides};
 use crate::change::route_table::RouteTable;
 use crate::overrides::split_overrides::SplitRoute;
-use crate::peers::peer_calls::{PeerQuery, parse_envelope};
+use crate::peers::peer_calls::PeerQuery;
 
 impl ObsoleteOverrides {
     /// Resets the splits that match no node's configuration, so that they cannot apply again.
@@ -83,8 +83,7 @@ impl ObsoleteOverrides {
     /// them, or if this node may be in the minority of a partition.
     async fn peer_split_route_ids(&self) -> Option<HashSet<u64>> {
         let mut ids = HashSet::new();
-        for response in self.survey(&PeerQuery::SplitRoutes).await? {
-            let reported: Option<Vec<u64>> = parse_envelope(&response.result.ok()?).ok()?;
+        for reported in self.survey::<Option<Vec<u64>>>(&PeerQuery::SplitRoutes).await? {
             ids.extend(reported?);
         }
         Some(ids)

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use tidegate_base::common::time;
 use tidegate_cluster::CallError;
@@ -21,7 +22,7 @@ use tokio::time::sleep;
 
 use super::UsageIdSync;
 use super::layout::rule_digest;
-use crate::peers::peer_calls::{PeerQuery, parse_envelope};
+use crate::peers::peer_calls::{PeerError, PeerQuery, Target};
 use crate::state::Tasks;
 
 /// A transfer ends after this time, because the nodes may have different rules on purpose.
@@ -88,7 +89,10 @@ impl UsageIdSync {
         }
         self.open_here(transfers);
         for part in transfers.chunks(MAX_ITEMS_PER_QUERY) {
-            self.node.peers.call_peers(None, &PeerQuery::OpenTransfers(part.to_vec())).await;
+            self.node
+                .peers
+                .call::<IgnoredAny>(Target::All, &PeerQuery::OpenTransfers(part.to_vec()))
+                .await;
         }
     }
 
@@ -162,7 +166,10 @@ impl UsageIdSync {
         }
         for part in Vec::from_iter(ended).chunks(MAX_ITEMS_PER_QUERY) {
             self.end_here(part);
-            self.node.peers.call_peers(None, &PeerQuery::EndTransfers(part.to_vec())).await;
+            self.node
+                .peers
+                .call::<IgnoredAny>(Target::All, &PeerQuery::EndTransfers(part.to_vec()))
+                .await;
         }
     }
 
@@ -173,13 +180,13 @@ impl UsageIdSync {
 
     async fn survey(&self) -> Survey {
         let mut survey = Survey::default();
-        for response in self.node.peers.call_peers(None, &PeerQuery::UsageTransfers).await {
-            match response.result.map(|bytes| parse_envelope(&bytes)) {
-                Ok(Ok(status)) => survey.peers.push(status),
-                Ok(Err(_)) | Err(CallError::Unsupported | CallError::NotQueried) => {
-                    survey.has_incapable_peer = true;
+        for reply in self.node.peers.call(Target::All, &PeerQuery::UsageTransfers).await {
+            match reply.result {
+                Ok(status) => survey.peers.push(status),
+                Err(PeerError::NoResponse(error)) if error != CallError::NotQueried => {
+                    survey.has_silent_peer = true
                 }
-                Err(_) => survey.has_silent_peer = true,
+                Err(_) => survey.has_incapable_peer = true,
             }
         }
         survey

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tidegate_base::common::time;
-use tidegate_cluster::{CallError, Cluster, MemberView};
+use tidegate_cluster::{Cluster, MemberView};
 use tidegate_limits::usage_layout::{UsageLayout, UsageTransfer};
 use tidegate_limits::{LevelSink as _, LimiterRegistry};
 use tokio::sync::watch;
@@ -16,7 +16,7 @@ use super::agreement::{self, PeerIds};
 use super::former_rules;
 use crate::change::snapshots::SnapshotPublisher;
 use crate::peers::exchange::{Exchange, Outcome, Topic};
-use crate::peers::peer_calls::{PeerQuery, parse_envelope};
+use crate::peers::peer_calls::{PeerQuery, Target};
 use crate::state::NodeHandles;
 
 const LOG_TARGET: &str = "tidegate::node::usage_ids";
@@ -73,8 +73,8 @@ impl UsageIdSync {
         cluster: &Cluster,
         transfers: &mut BTreeSet<UsageTransfer>,
     ) -> bool {
-        let select = |peers: &mut Vec<&MemberView>| peers.truncate(MAX_STARTUP_PEERS);
-        let responses = self.node.peers.call_representatives(&PeerQuery::UsageIds, select).await;
+        let target = Target::Sample(&mut |peers| peers.truncate(MAX_STARTUP_PEERS));
+        let responses = self.node.peers.call::<PeerIds>(target, &PeerQuery::UsageIds).await;
         if responses.is_empty() && !cluster.has_active_peer() {
             return true;
         }
@@ -82,11 +82,11 @@ impl UsageIdSync {
         let mut known = Vec::new();
         for response in responses {
             if let Some(peer) = members.iter().find(|member| member.name == response.node)
-                && let Some(mut ids) = parse_ids(response.result)
+                && let Ok(mut ids) = response.result
             {
                 if own.is_tentative
                     && let Ok(layout) =
-                        self.node.peers.query_peer(&peer.name, &PeerQuery::UsageLayout).await
+                        self.node.peers.call_one(&peer.name, &PeerQuery::UsageLayout).await
                 {
                     ids = ids.with_layout(layout, &own);
                 }
@@ -133,18 +133,11 @@ impl Exchange for UsageIdSync {
     }
 
     async fn exchange(self: Arc<Self>, peer: &MemberView) -> Outcome {
-        let mut responses =
-            self.node.peers.call_peers(Some(&peer.name), &PeerQuery::UsageIds).await;
-        let Some(ids) = responses.pop().and_then(|response| parse_ids(response.result)) else {
+        let Ok(ids) = self.node.peers.call_one(&peer.name, &PeerQuery::UsageIds).await else {
             return Outcome::Failed;
         };
         let _guard = self.snapshots.listeners.lock().await;
         self.adopt(peer, &ids);
         Outcome::Done
     }
-}
-
-/// Parses the result of [`PeerQuery::UsageIds`]. Returns `None` if the call has failed.
-fn parse_ids(result: Result<Vec<u8>, CallError>) -> Option<PeerIds> {
-    parse_envelope(&result.ok()?).ok()
 }

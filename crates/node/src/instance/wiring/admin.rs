@@ -160,7 +160,7 @@ impl Admin {
         ));
         let delivery = Arc::new(OverrideDelivery {
             node: core.node.clone(),
-            confirmations: core.node.cluster.clone().map(Confirmations::new),
+            confirmations: Confirmations::new(core.node.clone()),
             overrides: core.overrides.clone(),
             attendance: features.attendance.clone(),
             bans: serving.bans.clone(),

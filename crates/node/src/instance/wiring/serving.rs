@@ -32,9 +32,8 @@ pub(crate) struct Serving {
 
 impl Serving {
     pub(crate) fn connect(core: &Core, stores: &Stores) -> Self {
-        let cluster = core.node.cluster.as_ref().zip(core.node.config.boot_plan.cluster.as_ref());
-        let seed_client = cluster.map(|(cluster, plan)| SeedClient {
-            cluster: Arc::downgrade(cluster),
+        let seed_client = core.node.config.boot_plan.cluster.as_ref().map(|plan| SeedClient {
+            node: Arc::downgrade(&core.node),
             plan: plan.clone(),
             resolver: core.rule_deps.resolver.clone(),
             key_channel: stores.keys.channel.clone(),

@@ -13,7 +13,7 @@ use tidegate_proxy::Snapshot;
 use super::reports::Report;
 use super::{ActiveBackends, multiple_primaries};
 use crate::overrides::writer_marks;
-use crate::peers::peer_calls::{PeerQuery, parse_envelope};
+use crate::peers::peer_calls::PeerQuery;
 
 /// A failover is reported as blocked after this time, which covers one failed query.
 const BLOCKED_AFTER: Duration = Duration::from_secs(3);
@@ -83,10 +83,8 @@ impl ActiveBackends {
 
     /// Fetches the report of `peer`, and requests another round.
     pub(super) async fn query(self: Arc<Self>, peer: NodeName) {
-        let mut responses =
-            self.deps.node.peers.call_peers(Some(&peer), &PeerQuery::ActiveBackends).await;
         let report: Option<Report> =
-            responses.pop().and_then(|response| parse_envelope(&response.result.ok()?).ok());
+            self.deps.node.peers.call_one(&peer, &PeerQuery::ActiveBackends).await.ok();
         if report.as_ref().is_some_and(|report| !report.is_unconfirmed) {
             self.lacks_history.store(false, Relaxed);
         }

@@ -13,7 +13,7 @@ use super::Attendance;
 use super::register::NodeRecord;
 use super::settings::{self, Settings};
 use crate::peers::exchange::{Exchange, Outcome, Topic, digest_of};
-use crate::peers::peer_calls::{AttendanceSummary, PeerQuery, parse_envelope};
+use crate::peers::peer_calls::{AttendanceSummary, PeerError, PeerQuery};
 
 /// The response to [`PeerQuery::Attendance`]. The field names are a wire format.
 #[derive(Serialize, Deserialize)]
@@ -76,13 +76,12 @@ impl Attendance {
     /// Fetches the register of one peer or of all peers. Returns the peers that are reachable.
     pub(super) async fn fetch_registers(&self, to: Option<&NodeName>) -> HashSet<NodeName> {
         let (query, mut reachable) = (PeerQuery::Attendance(self.summary()), HashSet::new());
-        for response in self.deps.node.peers.call_peers(to, &query).await {
-            if let Ok(body) = &response.result
-                && let Ok(report) = parse_envelope::<AttendanceReport>(body)
-            {
+        for response in self.deps.node.peers.call::<AttendanceReport>(to.into(), &query).await {
+            if let Ok(report) = response.result {
                 self.edit(|register| register.merge(report.records));
                 self.record_settings(response.node.clone(), report.settings);
-            } else if response.result != Err(CallError::NotQueried) {
+            } else if !matches!(response.result, Err(PeerError::NoResponse(CallError::NotQueried)))
+            {
                 // Only the peers beyond the size limit of a call count without a response.
                 continue;
             }

@@ -6,17 +6,18 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use tidegate_base::auth::api_keys::Mark;
 use tidegate_base::common::NodeName;
-use tidegate_cluster::{MemberView, PeerResponse};
+use tidegate_cluster::MemberView;
 use tidegate_config::Plan;
 use tokio::task::spawn_blocking;
 
 use super::drift::{DriftTable, FileChecksums};
 use super::revocation_log::RevocationLog;
 use crate::peers::exchange::{Exchange, Outcome, Topic, digest_of};
-use crate::peers::peer_calls::{PeerQuery, parse_envelope};
+use crate::peers::peer_calls::{PeerQuery, Reply, Target};
 use crate::services::credentials::uses_store;
 use crate::state::NodeHandles;
 
@@ -74,17 +75,17 @@ impl CredentialSync {
             return;
         }
         let (query, mut is_sample) = (PeerQuery::CredentialFiles, false);
-        let select = |peers: &mut Vec<&MemberView>| {
+        let mut select = |peers: &mut Vec<&MemberView>| {
             is_sample = true;
             peers.truncate(CATCH_UP_PEERS);
         };
         let mut reports = Vec::new();
-        for response in self.node.peers.call_representatives(&query, select).await {
-            reports.extend(self.handle_report(&response).await);
+        for response in self.node.peers.call(Target::Sample(&mut select), &query).await {
+            reports.extend(self.handle_report(response).await);
         }
         if is_sample && !is_sample_sufficient(&reports, self.marks_checksum(), has_keys_file) {
-            for response in self.node.peers.call_peers(None, &query).await {
-                self.handle_report(&response).await;
+            for response in self.node.peers.call(Target::All, &query).await {
+                self.handle_report(response).await;
             }
         }
     }
@@ -109,8 +110,8 @@ impl CredentialSync {
     }
 
     /// Records the checksums in `response`, and fetches differing marks. Returns the report.
-    async fn handle_report(&self, response: &PeerResponse) -> Option<CredentialReport> {
-        let report: CredentialReport = parse_envelope(response.result.as_ref().ok()?).ok()?;
+    async fn handle_report(&self, response: Reply<CredentialReport>) -> Option<CredentialReport> {
+        let report = response.result.ok()?;
         self.drift.lock().record(&response.node.0, report.files.clone());
         let local = self.log.current().checksum();
         if self.shares_marks() && report.marks.is_some_and(|checksum| checksum != local) {
@@ -130,7 +131,7 @@ impl CredentialSync {
         let mut marks = Vec::new();
         loop {
             let query = PeerQuery::KeyMarks { start: marks.len() };
-            match self.node.peers.query_peer::<Vec<Mark>>(peer, &query).await {
+            match self.node.peers.call_one::<Vec<Mark>>(peer, &query).await {
                 Ok(page) if !page.is_empty() => marks.extend(page),
                 _ => return self.log.merge(&marks),
             }
@@ -155,14 +156,14 @@ impl Exchange for CredentialSync {
 
     async fn exchange(self: Arc<Self>, peer: &MemberView) -> Outcome {
         let peers = &self.node.peers;
-        let responses = peers.call_peers(Some(&peer.name), &PeerQuery::CredentialFiles).await;
+        let responses = peers.call(Target::Peer(&peer.name), &PeerQuery::CredentialFiles).await;
         let mut outcome = Outcome::Failed;
-        for response in &responses {
+        for response in responses {
             let Some(report) = self.handle_report(response).await else { continue };
             // Gossip would also tell the peer, but only when it next compares these two nodes.
             if self.marks_checksum().is_some_and(|checksum| Some(checksum) != report.marks) {
                 let notice = PeerQuery::NewKeyMarks { node: self.node.name.to_string() };
-                peers.call_peers(Some(&peer.name), &notice).await;
+                peers.call::<IgnoredAny>(Target::Peer(&peer.name), &notice).await;
             }
             outcome = Outcome::Done;
         }

@@ -12,10 +12,12 @@ mod service;
 mod snapshot;
 mod source_switch;
 mod store;
+mod transfer_error;
 mod uses;
 
 pub(crate) use service::CredentialService;
-pub(crate) use store::{CredentialStore, MISSING_SETTING};
+pub(crate) use store::CredentialStore;
+pub(crate) use transfer_error::TransferError;
 pub(crate) use uses::{StoreLimit, limits_of_store, uses_store};
 
 const LOG_TARGET: &str = "tidegate::node::credentials";

@@ -12,7 +12,8 @@ use tidegate_cluster::replication::channel;
 use tidegate_credentials::{Confirmation, Heads, Replica, Request, Response, Transfer};
 use tokio::time::{sleep, timeout};
 
-use super::store::{CredentialStore, MISSING_SETTING, disk_failure};
+use super::store::{CredentialStore, disk_failure};
+use super::transfer_error::TransferError;
 
 /// Time limit for one request, including its connection.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -21,8 +22,6 @@ const BATCH_SAVE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A peer rejects requests during the handover of an upgrade, so they are repeated.
 const MAX_ATTEMPTS: u32 = 5;
 const RETRY_DELAY: Duration = Duration::from_millis(200);
-/// The response of a replaced process. Peers compare it, so it must not change.
-pub(super) const BEING_UPGRADED: &str = "is being upgraded";
 
 /// The state of the transfers with one process of another node. Errors are worded to follow its name.
 pub(super) struct Peer {
@@ -82,8 +81,8 @@ impl Peer {
             let result = self.complete(start).await;
             let confirmation = match &result {
                 Ok(response) => response.confirmation,
-                Err(error) if error.starts_with(MISSING_SETTING) => Confirmation::default(),
-                Err(_) => return result.map(drop),
+                Err(TransferError::NoStore(_)) => Confirmation::default(),
+                Err(error) => return Err(error.to_string()),
             };
             let is_partial = result.as_ref().is_ok_and(|response| response.is_partial);
             let is_reliable = confirmation.confirmed || confirmation.has_copy || !is_partial;
@@ -91,7 +90,7 @@ impl Peer {
                 self.store.mark_filled();
             }
             *self.confirmation.lock() = Some(confirmation);
-            result.map(drop)
+            result.map(drop).map_err(|error| error.to_string())
         };
         self.pulls.run(Box::pin(pull)).await
     }
@@ -101,7 +100,8 @@ impl Peer {
         let push = async {
             let heads = self.heads.lock().clone();
             let start = self.store.with_replica(move |replica| Transfer::push(replica, &heads));
-            let response = self.complete(start.await.map_err(local_failure)?).await?;
+            let result = self.complete(start.await.map_err(local_failure)?).await;
+            let response = result.map_err(|error| error.to_string())?;
             response.disk_error.map_or(Ok(()), |error| Err(disk_failure(error)))
         };
         self.pushes.run(Box::pin(push)).await
@@ -109,7 +109,7 @@ impl Peer {
 
     /// Runs a transfer to its end, and returns the last response with the confirmation of the
     /// first, because a pull fetches only the entries that the peer had then.
-    async fn complete(&self, start: (Transfer, Request)) -> Result<Response, String> {
+    async fn complete(&self, start: (Transfer, Request)) -> Result<Response, TransferError> {
         let (mut transfer, mut request) = start;
         let mut first_report = None;
         loop {
@@ -134,8 +134,12 @@ impl Peer {
     }
 
     /// Sends `request` in the payload, and this node's ID in the header.
-    async fn send(&self, request: &Request) -> Result<Response, String> {
-        let channel = self.store.channel.as_ref().ok_or("cannot be reached without gossip keys")?;
+    async fn send(&self, request: &Request) -> Result<Response, TransferError> {
+        let channel = self
+            .store
+            .channel
+            .as_ref()
+            .ok_or_else(|| "cannot be reached without gossip keys".to_owned())?;
         let payload = serde_json::to_vec(request).unwrap_or_default();
         let (node, address) = (Some(self.member.node_id), self.member.sync_address);
         let mut attempts = 1;
@@ -143,16 +147,13 @@ impl Peer {
             let sending =
                 channel.request_node(node, address, &self.local, &payload, REQUEST_TIMEOUT);
             let error = match Box::pin(sending).await {
-                Ok(((), payload)) => {
-                    match serde_json::from_slice::<Result<Response, String>>(&payload) {
-                        Ok(Err(error)) if error == BEING_UPGRADED => error,
-                        Ok(result) => return result,
-                        Err(error) => return Err(format!("sent an invalid response: {error}")),
-                    }
-                }
+                Ok(((), payload)) => match TransferError::parse_response(&payload) {
+                    Err(error @ TransferError::BeingUpgraded) => error,
+                    result => return result,
+                },
                 // A busy peer fails the handshake.
-                Err(error @ channel::Error::Handshake(_)) => error.to_string(),
-                Err(error) => return Err(error.to_string()),
+                Err(error @ channel::Error::Handshake(_)) => error.to_string().into(),
+                Err(error) => return Err(error.to_string().into()),
             };
             if attempts == MAX_ATTEMPTS {
                 return Err(error);
@@ -179,11 +180,11 @@ impl SharedTransfer {
     }
 }
 
-pub(super) async fn within<T>(
+pub(super) async fn within<T, E: From<String>>(
     limit: Duration,
-    exchange: impl Future<Output = Result<T, String>>,
-) -> Result<T, String> {
-    let timed_out = |_| Err(format!("did not respond within {} s", limit.as_secs()));
+    exchange: impl Future<Output = Result<T, E>>,
+) -> Result<T, E> {
+    let timed_out = |_| Err(format!("did not respond within {} s", limit.as_secs()).into());
     timeout(limit, exchange).await.unwrap_or_else(timed_out)
 }
 

@@ -12,8 +12,9 @@ use tidegate_cluster::MemberState;
 use tidegate_credentials::{Confirmation, Request, Response};
 use tokio::sync::Notify;
 
-use super::peers::{BEING_UPGRADED, Peer};
+use super::peers::Peer;
 use super::store::CredentialStore;
+use super::transfer_error::TransferError;
 use crate::peers::fanout;
 use crate::services::attendance::Attendance;
 use crate::services::readiness::JoinGate;
@@ -187,7 +188,7 @@ impl CredentialService {
         }
         // The new process may have read the file before this write.
         if self.node.phase.is_superseded() {
-            return Err(BEING_UPGRADED.to_owned());
+            return Err(TransferError::BeingUpgraded.to_string());
         }
         Ok(response)
     }

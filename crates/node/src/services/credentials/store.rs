@@ -15,13 +15,12 @@ use tokio::sync::watch;
 
 use super::LOG_TARGET;
 use super::disk_queue::DiskQueue;
+use super::transfer_error::{KEYS_FILE, STATE_DIR, TransferError};
 use super::uses::uses_store;
 use crate::lifecycle::boot_error::BootError;
 use crate::peers::peer_channels;
 
 const PROTOCOL: &[u8] = b"tidegate-credentials/1";
-/// The start of the response of a node without a store. Peers compare it, so it must not change.
-pub(crate) const MISSING_SETTING: &str = "has no";
 /// A disk counts as hanging after this time, which is below the timeout of a peer's request.
 pub(super) const DISK_TIMEOUT: Duration = Duration::from_secs(4);
 
@@ -73,8 +72,8 @@ impl CredentialStore {
         let channel = peer_channels::open(PROTOCOL, plan).map_err(BootError::ReplicationKeys)?;
         let mut damage = None;
         let replica = match &plan.state_dir {
-            None => Err("`state_dir`"),
-            Some(_) if plan.cluster.is_some() && channel.is_none() => Err("`cluster.keys_file`"),
+            None => Err(STATE_DIR),
+            Some(_) if plan.cluster.is_some() && channel.is_none() => Err(KEYS_FILE),
             Some(dir) => {
                 let failed = |error| BootError::CredentialFile(dir.join(FILE_NAME), error);
                 let replica =
@@ -191,7 +190,7 @@ impl CredentialStore {
         operation: impl FnOnce(&Replica) -> T + Send + 'static,
     ) -> Result<Box<dyn FnOnce() -> T + Send>, String> {
         let replica =
-            self.replica.clone().map_err(|setting| format!("{MISSING_SETTING} {setting}"))?;
+            self.replica.clone().map_err(|setting| TransferError::NoStore(setting).to_string())?;
         let (summary, order) = (Arc::clone(&self.summary), Arc::clone(&self.summary_order));
         Ok(Box::new(move || {
             let result = operation(&replica);

@@ -9,12 +9,12 @@ use tidegate_admin::api_types::{FloatingIp, FloatingIpCopies, FloatingIpState, F
 use tidegate_base::common::events::EventKind;
 use tidegate_base::common::metrics::Sink;
 use tidegate_base::common::time;
-use tidegate_cluster::Cluster;
 use tidegate_cluster::floating_ips::{Fitness, FloatingIpPlan, MoveError};
 
 use super::gate::Copies;
 use super::service::{FloatingIpService, wait_until};
-use crate::peers::peer_calls::{PeerQuery, parse_envelope};
+use crate::peers::peer_calls::{PeerError, PeerQuery};
+use crate::state::NodeHandles;
 
 /// How long the holder waits for the target of a move. This is shorter than a peer call's timeout.
 const MOVE_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -154,7 +154,7 @@ impl FloatingIpService {
     /// Asks the holder of `address` to hand it over to the node named `target`.
     pub(crate) async fn move_address(
         &self,
-        cluster: Option<&Cluster>,
+        node: &NodeHandles,
         address: IpAddr,
         target: String,
     ) -> Result<String, CommandError> {
@@ -163,7 +163,7 @@ impl FloatingIpService {
             let error = format!("{address} is not a floating IP; see `tidegate ips`");
             return Err(CommandError::NotFound(error));
         };
-        let (Some(holder), Some(cluster)) = (ip.holder, cluster) else {
+        let Some(holder) = ip.holder else {
             let error = format!("no node holds {address}; `tidegate ips` shows why");
             return Err(CommandError::Conflict(error));
         };
@@ -176,14 +176,14 @@ impl FloatingIpService {
             self.hand_to(address, &target).await
         } else {
             let query = PeerQuery::MoveFloatingIp { address, node: target.clone() };
-            let query = serde_json::to_vec(&query).unwrap_or_default();
-            match cluster.call_peers(Some(&holder.as_str().into()), query).await.pop() {
-                Some(response) => match response.result {
-                    Ok(envelope) => parse_envelope(&envelope),
-                    Err(error) => Err(format!("{holder} {error}")),
-                },
-                None => Err(format!("cannot reach {holder}, which holds {address}; try again")),
-            }
+            let result = node.peers.call_one(&holder.as_str().into(), &query).await;
+            result.map_err(|error| match error {
+                PeerError::Refused(message) => message,
+                PeerError::NotAMember => {
+                    format!("cannot reach {holder}, which holds {address}; try again")
+                }
+                error => format!("{holder} {error}"),
+            })
         };
         result.map_err(CommandError::Conflict)?;
         let message = format!("{address} moved from {holder} to {target}");

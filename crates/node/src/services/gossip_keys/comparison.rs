@@ -15,7 +15,7 @@ use tidegate_cluster::{Cluster, MemberView};
 
 use super::store::KeyStore;
 use crate::peers::exchange::{self, Exchange, Outcome, Topic, digest_of};
-use crate::peers::peer_calls::{PeerQuery, parse_envelope};
+use crate::peers::peer_calls::PeerQuery;
 use crate::services::{Hook, Service, Startup, done};
 use crate::state::{NodeHandles, Tasks};
 
@@ -107,10 +107,8 @@ impl Exchange for KeyComparison {
         if peer.keys.len() <= 1 {
             return Outcome::Done;
         }
-        let response =
-            self.node.peers.call_peers(Some(&peer.name), &PeerQuery::GossipKeys).await.pop();
-        let body = response.and_then(|response| response.result.ok());
-        let reported = body.and_then(|body| parse_envelope::<Fingerprints>(&body).ok());
+        let reported: Option<Fingerprints> =
+            self.node.peers.call_one(&peer.name, &PeerQuery::GossipKeys).await.ok();
         let outcome = if reported.is_some() { Outcome::Done } else { Outcome::Failed };
         self.polled.lock().insert(peer.node_id, reported.unwrap_or_default());
         outcome

@@ -75,7 +75,8 @@ impl MaintenanceControl {
         let result = if target == self.node.name {
             self.switch(enabled, force).await
         } else {
-            self.node.peers.query_peer(&target, &PeerQuery::SetMaintenance { enabled, force }).await
+            let query = PeerQuery::SetMaintenance { enabled, force };
+            self.node.peers.call_one(&target, &query).await.map_err(|error| error.to_string())
         };
         let Switched { records, mut warnings } =
             result.map_err(|error| CommandError::Conflict(format!("{target} {error}")))?;
@@ -178,7 +179,7 @@ impl MaintenanceControl {
         for member in members.iter() {
             if member.is_live_peer() {
                 queries
-                    .push(self.node.peers.query_peer::<bool>(&member.name, &PeerQuery::StaysReady));
+                    .push(self.node.peers.call_one::<bool>(&member.name, &PeerQuery::StaysReady));
             }
         }
         while let Some(response) = queries.next().await {

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use serde::de::IgnoredAny;
 use tidegate_base::common::NodeName;
 use tidegate_cluster::MemberView;
 
@@ -39,7 +40,7 @@ impl MaintenanceControl {
         let mut is_delivered = true;
         for chunk in records.chunks(RECORDS_PER_QUERY) {
             let query = PeerQuery::MaintenanceRecords(chunk.to_vec());
-            let responses = self.node.peers.call_peers(to, &query).await;
+            let responses = self.node.peers.call::<IgnoredAny>(to.into(), &query).await;
             is_delivered &= responses.iter().all(|response| response.result.is_ok());
         }
         is_delivered

@@ -14,9 +14,10 @@ use tidegate_net::resolver::interface_addresses;
 
 use super::seed_reports::{Finding, Need, Report, SeedReports};
 use super::survey::{Purpose, Request, Response};
-use crate::peers::peer_calls::{PeerQuery, call_member, parse_envelope};
+use crate::peers::peer_calls::{PeerQuery, Reply, Target};
 use crate::peers::seeds::{SeedList, Seeds};
-use crate::services::credentials::MISSING_SETTING;
+use crate::services::credentials::TransferError;
+use crate::state::NodeHandles;
 
 /// Time limit for a lookup that delays the start of the node or the admission of a peer.
 const STARTUP_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -30,7 +31,7 @@ const MAX_TESTED_PEERS: usize = 16;
 
 /// A request to a silent seed does not keep the node alive.
 pub(crate) struct SeedClient {
-    pub(crate) cluster: Weak<Cluster>,
+    pub(crate) node: Weak<NodeHandles>,
     /// The settings with which the node has started.
     pub(crate) plan: ClusterPlan,
     pub(crate) resolver: Resolver,
@@ -82,14 +83,18 @@ impl SeedClient {
         reports.finding(Need::Rules)
     }
 
+    fn cluster(&self) -> Option<Arc<Cluster>> {
+        self.node.upgrade()?.cluster.clone()
+    }
+
     fn other_seeds(&self, seeds: &Seeds) -> SeedList {
-        let Some(cluster) = self.cluster.upgrade() else { return SeedList::default() };
+        let Some(cluster) = self.cluster() else { return SeedList::default() };
         seeds.others(self.plan.bind, cluster.address().0)
     }
 
     /// Queries whether `seed` has the state for `need`, and for which seeds it is waiting.
     async fn query(&self, need: Need, seed: SocketAddr) -> (Report, Vec<String>) {
-        let cluster = self.cluster.upgrade();
+        let cluster = self.cluster();
         let Some((local, members)) = cluster.map(|cluster| (cluster.node_id(), cluster.members()))
         else {
             return (Report::Silent, Vec::new());
@@ -118,17 +123,16 @@ impl SeedClient {
 
     /// A member counts as empty if a peer call shows that it does not use shared configuration.
     async fn query_support(&self, member: &NodeName) -> Report {
-        let Some(cluster) = self.cluster.upgrade() else { return Report::Silent };
-        let response = call_member(&cluster, member, &PeerQuery::SharedConfig).await;
-        match response.and_then(|response| parse_envelope(&response.result.ok()?).ok()) {
-            Some(false) => Report::Empty,
-            Some(true) | None => Report::Silent,
+        let Some(node) = self.node.upgrade() else { return Report::Silent };
+        match node.peers.call(Target::Peer(member), &PeerQuery::SharedConfig).await[..] {
+            [Reply { result: Ok(false), .. }] => Report::Empty,
+            _ => Report::Silent,
         }
     }
 
     /// The push/pull addresses of the `seeds` and of the members that `state_dir` lists.
     fn known_peers(&self, mut seeds: Vec<SocketAddr>) -> Vec<SocketAddr> {
-        let Some(cluster) = self.cluster.upgrade() else { return Vec::new() };
+        let Some(cluster) = self.cluster() else { return Vec::new() };
         let local = cluster.address().0;
         // A host name can also resolve to another address family, or to this host's loopback address.
         seeds.retain(|seed| {
@@ -172,14 +176,14 @@ async fn query_credentials(
     seed: SocketAddr,
     local: NodeId,
 ) -> Result<(Report, Vec<String>), Error> {
-    use tidegate_credentials::{Request, Response};
+    use tidegate_credentials::Request;
     let pull = serde_json::to_vec(&Request::Pull(Heads::default())).unwrap_or_default();
     let ((), payload) = channel.request::<()>(seed, &local, &pull, RESPONSE_TIMEOUT).await?;
-    Ok(match serde_json::from_slice::<Result<Response, String>>(&payload) {
-        Ok(Ok(response)) if response.heads.count() > 0 => (Report::HasState, Vec::new()),
-        Ok(Ok(response)) => (Report::Empty, response.awaited_seeds),
-        Ok(Err(error)) if error.starts_with(MISSING_SETTING) => (Report::Empty, Vec::new()),
-        Ok(Err(_)) | Err(_) => (Report::Silent, Vec::new()),
+    Ok(match TransferError::parse_response(&payload) {
+        Ok(response) if response.heads.count() > 0 => (Report::HasState, Vec::new()),
+        Ok(response) => (Report::Empty, response.awaited_seeds),
+        Err(TransferError::NoStore(_)) => (Report::Empty, Vec::new()),
+        Err(_) => (Report::Silent, Vec::new()),
     })
 }
 

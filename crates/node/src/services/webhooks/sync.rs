@@ -10,7 +10,7 @@ use tidegate_cluster::{Cluster, MemberView};
 use super::channel::{ChannelReport, PeerReports};
 use super::notifier::Notifier;
 use crate::peers::exchange::{Exchange, Outcome, Topic, digest_of};
-use crate::peers::peer_calls::{PeerQuery, parse_envelope};
+use crate::peers::peer_calls::PeerQuery;
 
 impl Exchange for Notifier {
     const TOPIC: Topic = Topic::Webhooks;
@@ -86,9 +86,8 @@ impl Notifier {
         let checksum = self.with_channel(id, |channel| channel.ledger.checksum());
         let query = PeerQuery::Webhook { id: id.to_owned(), checksum };
         let mut reports = PeerReports::new();
-        for response in self.node.peers.call_peers(to, &query).await {
-            let report = response.result.ok().and_then(|body| parse_envelope(&body).ok());
-            reports.push((response.node.to_string(), report));
+        for response in self.node.peers.call(to.into(), &query).await {
+            reports.push((response.node.to_string(), response.result.ok()));
         }
         reports
     }
