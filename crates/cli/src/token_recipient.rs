@@ -23,20 +23,42 @@ const SEARCH: u32 = 0o1;
 /// Whether the token in `file` may be sent to `target`, which is an address of this host. The
 /// listener must belong to root, to the caller, or to a user who can read the file anyway.
 pub(crate) fn may_receive(target: &Target, file: &Path) -> bool {
-    // Without `/proc`, the owner is unknown, and commands must still work.
-    let Ok(mut listeners) = read_listeners("/proc/net/tcp") else { return true };
-    listeners.extend(read_listeners("/proc/net/tcp6").unwrap_or_default());
-    // A listener that appears later has not been checked.
-    let Some(uid) = find_owner(&listeners, target) else { return false };
-    if uid == 0 || uid == rustix::process::geteuid().as_raw() || can_read(uid, file) {
-        return true;
+    let recipient = identify(target, file);
+    if let Recipient::Stranger(uid) = recipient {
+        report_stranger(uid, target, file);
     }
+    recipient == Recipient::Trusted
+}
+
+/// The listener at an address, as the recipient of a token.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Recipient {
+    Trusted,
+    /// Nothing listens yet, and a listener that appears later has not been checked.
+    Absent,
+    /// The listener belongs to this user, who must not learn the token.
+    Stranger(u32),
+}
+
+/// Classifies the current listener at `target` as the recipient of the token in `file`.
+pub(crate) fn identify(target: &Target, file: &Path) -> Recipient {
+    // Without `/proc`, the owner is unknown, and commands must still work.
+    let Ok(mut listeners) = read_listeners("/proc/net/tcp") else { return Recipient::Trusted };
+    listeners.extend(read_listeners("/proc/net/tcp6").unwrap_or_default());
+    let Some(uid) = find_owner(&listeners, target) else { return Recipient::Absent };
+    if uid == 0 || uid == rustix::process::geteuid().as_raw() || can_read(uid, file) {
+        return Recipient::Trusted;
+    }
+    Recipient::Stranger(uid)
+}
+
+/// Explains why the token in `file` is withheld.
+pub(crate) fn report_stranger(uid: u32, target: &Target, file: &Path) {
     print_note(format_args!(
         "note: not sending the token in {}, because user {uid} listens at {target} and cannot read \
          that file; if that user runs the node, specify the token with --token-file",
         file.display()
     ));
-    false
 }
 
 /// The address and the owner of each listener. The table starts with the listeners, so the

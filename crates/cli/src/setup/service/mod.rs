@@ -5,17 +5,18 @@ mod privileges;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
+use std::sync::Once;
 use std::time::Duration;
 
 use tidegate_admin::operations::{GetMembers, GetStatus};
-use tidegate_admin::{Client, access_file};
+use tidegate_admin::{Client, Target, access_file};
 use tidegate_base::common::time;
 use tidegate_net::tls::Trust;
 
 pub(crate) use self::privileges::KERNEL_FORWARDING;
 pub(super) use self::privileges::Privileges;
 use crate::console::{CliError, block_on, failed, print, print_note};
-use crate::token_recipient::may_receive;
+use crate::token_recipient::{Recipient, identify, report_stranger};
 
 /// The file that the service runs.
 pub(super) const CONFIG_FILE: &str = "/etc/tidegate/lb.yaml";
@@ -79,14 +80,7 @@ pub(super) fn restart(goal: Goal) -> Result<(), CliError> {
     }
     print("restarting the service\n")?;
     systemctl(&["restart", "tidegate"])?;
-    // If another user has taken the address, the node may have started from its last good copy.
-    let token = match &admin.token_file.0 {
-        Some(file) if may_receive(&target, file) => admin.token,
-        _ => None,
-    };
-    // The connection does not leave the host, and the certificate need not name the address.
-    let client = Client::new(target, token).with_trust(Trust::Anybody);
-    block_on(wait_for(&client, goal))?
+    block_on(wait_for(&target, admin.token_file.0.as_deref().zip(admin.token.as_deref()), goal))?
         .map_err(|reason| failed(format!("the node is not ready: {reason}\n{FAILURE_HINT}")))?;
     print(match goal {
         Goal::Ready => "the node is ready\n",
@@ -103,10 +97,22 @@ fn systemctl(arguments: &[&str]) -> Result<(), CliError> {
     Err(failed(format!("`systemctl {}` failed ({reason})\n{FAILURE_HINT}", arguments.join(" "))))
 }
 
-async fn wait_for(client: &Client, goal: Goal) -> Result<(), String> {
-    let deadline = time::now() + READY_TIMEOUT;
+/// Polls the node at `target`. `token` is the admin token's file and its value.
+async fn wait_for(target: &Target, token: Option<(&Path, &str)>, goal: Goal) -> Result<(), String> {
+    let (deadline, note) = (time::now() + READY_TIMEOUT, Once::new());
     loop {
-        let result = Box::pin(check(client, goal)).await;
+        // The listener can open after `systemctl` has returned, and another user can take its address.
+        let token = token.and_then(|(file, token)| match identify(target, file) {
+            Recipient::Trusted => Some(token.to_owned()),
+            Recipient::Absent => None,
+            Recipient::Stranger(uid) => {
+                note.call_once(|| report_stranger(uid, target, file));
+                None
+            }
+        });
+        // The connection does not leave the host, and the certificate need not name the address.
+        let client = Client::new(target.clone(), token).with_trust(Trust::Anybody);
+        let result = Box::pin(check(&client, goal)).await;
         if result.is_ok() || time::now() >= deadline {
             return result;
         }
@@ -138,7 +144,32 @@ async fn check(client: &Client, goal: Goal) -> Result<(), String> {
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::AsyncReadExt as _;
+
     use super::*;
+
+    #[tokio::test]
+    async fn token_is_sent_to_a_listener_that_opens_late() {
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let target = format!("http://{}", socket.local_addr().unwrap()).parse().unwrap();
+        let waiting = wait_for(&target, Some((Path::new("token"), "late-token")), Goal::Ready);
+        let serving = async {
+            let listener = socket.listen(8).unwrap();
+            // The first attempt can connect after its decision.
+            let mut request = [0; 1024];
+            for _ in 0..2 {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                assert_ne!(stream.read(&mut request).await.unwrap(), 0);
+            }
+            String::from_utf8_lossy(&request).into_owned()
+        };
+        tokio::select! {
+            biased;
+            result = waiting => panic!("the wait ended with {result:?}"),
+            request = serving => assert!(request.contains("Bearer late-token"), "{request}"),
+        }
+    }
 
     #[test]
     fn any_change_to_the_placeholder_is_an_edit() {
