@@ -132,8 +132,8 @@ impl Ownership {
         };
         match outcome {
             Outcome::Join => {
-                let takes_doubt = self.follow(local, own, peer);
-                Ok(self.adopt_origin(local, own, peer) || takes_doubt)
+                let becomes_unverified = self.follow(local, own, peer);
+                Ok(self.adopt_origin(local, own, peer) || becomes_unverified)
             }
             // Only a node without active peers concludes that it has moved. Its next start then
             // sets its state aside.
@@ -167,23 +167,25 @@ impl Ownership {
     /// state has become unverified, because the peer's is unverified after a change of keys.
     fn follow(&mut self, local: &LocalNode, own: &Evidence, peer: &Evidence) -> bool {
         let is_new = own.revisions.is_empty();
-        let takes_doubt = peer.passes_doubt_to(own);
+        let receives_first_rules = is_new && !peer.revisions.is_empty();
+        let becomes_unverified = peer.passes_doubt_to(own);
         if is_new && local.has_shared_config {
             self.source = Some(peer.clone());
         }
         let record = &mut self.record;
-        if takes_doubt || is_new && !peer.revisions.is_empty() {
+        // In both cases, the state of this node is about to consist of the state of the peer.
+        if becomes_unverified || receives_first_rules {
             record.inherit(peer, local.unix_ms);
         } else if record.previous_keys.is_none() && (is_new || !own.knows_previous_keys()) {
             record.previous_keys.clone_from(&peer.previous_keys);
         }
-        if takes_doubt {
+        if becomes_unverified {
             let unknown = &peer.nodes - &record.nodes;
             record.nodes.extend(&unknown);
             record.unchecked.extend(unknown);
             record.doubt = peer.doubt;
         }
-        takes_doubt
+        becomes_unverified
     }
 
     /// Takes on the origin of a `peer` in the same cluster, if either node has one. Returns whether

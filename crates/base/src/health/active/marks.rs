@@ -30,13 +30,13 @@ pub enum MarkChange {
 impl Server<'_> {
     /// Whether the last check found this server writable and outside Galera.
     pub fn is_writable(self) -> bool {
-        self.history.writable.period.is_some()
+        self.history.writable.period().is_some()
     }
 
     /// The change that the mark of this standby needs.
     pub fn mark_change(self, incumbent: Option<Server<'_>>) -> Option<MarkChange> {
         let history = self.history.writable;
-        if history.is_read_only {
+        if history.is_read_only() {
             return Some(MarkChange::Lift);
         }
         let incumbent = incumbent?.history.writable;
@@ -45,7 +45,7 @@ impl Server<'_> {
         if incumbent.has_just_replaced(history) {
             return Some(MarkChange::Set(WriterMark::Concurrent));
         }
-        if !history.period?.overlaps(incumbent.period?) {
+        if !history.period()?.overlaps(incumbent.period()?) {
             return None;
         }
         let mark = if history.was_down { WriterMark::Returned } else { WriterMark::Concurrent };
@@ -57,8 +57,8 @@ impl Server<'_> {
     pub fn completes_switchover(self, mark: WriterMark, incumbent: Server<'_>) -> bool {
         let former = incumbent.history.writable;
         mark == WriterMark::Concurrent
-            && former.is_read_only
-            && (former.was_demoted || self.history.promoted_at.is_some())
+            && former.is_read_only()
+            && (former.was_demoted() || self.history.promoted_at.is_some())
     }
 }
 

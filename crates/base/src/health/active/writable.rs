@@ -11,18 +11,27 @@ const PROMOTION_WINDOW: Duration = Duration::from_secs(30);
 /// When a server was writable, according to one node's checks.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct WritableHistory {
-    /// The current run of writable results.
-    pub(super) period: Option<Period>,
-    /// The run of writable results that the current run of failed checks has ended.
-    period_before_failure: Option<Period>,
+    last: LastCheck,
     /// The latest run of read-only results.
     read_only_period: Option<Period>,
-    /// The last check found the server read-only.
-    pub(super) is_read_only: bool,
-    /// The server has changed from writable to read-only without a failed check.
-    pub(super) was_demoted: bool,
     /// The server has had an outage since it was last read-only or active.
     pub(super) was_down: bool,
+}
+
+/// The result of the last check.
+#[derive(Clone, Copy, Debug, Default)]
+enum LastCheck {
+    /// The server belongs to Galera, has failed while it was not writable, or has not been checked.
+    #[default]
+    Other,
+    /// The server has been writable for this run of results.
+    Writable(Period),
+    /// The server is read-only, and was not writable at the preceding check.
+    ReadOnly,
+    /// The server has changed from writable to read-only without a failed check.
+    Demoted,
+    /// A run of failed checks has ended this run of writable results.
+    FailedWhileWritable(Period),
 }
 
 /// The time in which consecutive checks prove that a server had one role.
@@ -42,28 +51,49 @@ impl Period {
 }
 
 impl WritableHistory {
+    /// The current run of writable results.
+    pub(super) fn period(self) -> Option<Period> {
+        match self.last {
+            LastCheck::Writable(period) => Some(period),
+            _ => None,
+        }
+    }
+
+    pub(super) fn is_read_only(self) -> bool {
+        matches!(self.last, LastCheck::ReadOnly | LastCheck::Demoted)
+    }
+
+    pub(super) fn was_demoted(self) -> bool {
+        matches!(self.last, LastCheck::Demoted)
+    }
+
     pub(super) fn record_role(&mut self, role: ServerRole, started_at: Instant, now: Instant) {
         let extend = |earlier: Option<Period>| Period {
             since: earlier.map_or(now, |period| period.since),
             until: started_at,
         };
-        let current_read_only_period = if self.is_read_only { self.read_only_period } else { None };
-        self.is_read_only = role.rank(Role::Primary).is_none();
-        self.was_demoted = self.is_read_only && (self.was_demoted || self.period.is_some());
-        self.was_down &= !self.is_read_only;
-        self.period = (role == ServerRole::Primary).then_some(extend(self.period));
-        self.period_before_failure = None;
-        if self.is_read_only {
-            self.read_only_period = Some(extend(current_read_only_period));
+        if role == ServerRole::Primary {
+            self.last = LastCheck::Writable(extend(self.period()));
+        } else if role.rank(Role::Primary).is_some() {
+            self.last = LastCheck::Other;
+        } else {
+            let current_period = if self.is_read_only() { self.read_only_period } else { None };
+            self.read_only_period = Some(extend(current_period));
+            self.was_down = false;
+            self.last = match self.last {
+                LastCheck::Writable(_) | LastCheck::Demoted => LastCheck::Demoted,
+                _ => LastCheck::ReadOnly,
+            };
         }
     }
 
     pub(super) fn record_failure(&mut self, is_down: bool) {
-        *self = WritableHistory {
-            period_before_failure: self.period.or(self.period_before_failure),
-            read_only_period: self.read_only_period,
-            was_down: self.was_down || is_down,
-            ..Default::default()
+        self.was_down |= is_down;
+        self.last = match self.last {
+            LastCheck::Writable(period) | LastCheck::FailedWhileWritable(period) => {
+                LastCheck::FailedWhileWritable(period)
+            }
+            _ => LastCheck::Other,
         };
     }
 
@@ -74,11 +104,11 @@ impl WritableHistory {
     /// Whether this server was a replica while `former` was writable, and has just been promoted in
     /// its absence. Servers with shared storage never run together, so they do not qualify.
     pub(super) fn has_just_replaced(self, former: WritableHistory) -> bool {
-        let (Some(as_primary), Some(as_replica)) = (self.period, self.read_only_period) else {
+        let (Some(as_primary), Some(as_replica)) = (self.period(), self.read_only_period) else {
             return false;
         };
         former.was_down
-            && former.period_before_failure.is_some_and(|period| period.overlaps(as_replica))
+            && matches!(former.last, LastCheck::FailedWhileWritable(period) if period.overlaps(as_replica))
             && as_primary.until < as_replica.until + PROMOTION_WINDOW
     }
 }
