@@ -17,6 +17,7 @@
 pub mod admin;
 mod admission;
 pub mod backup;
+mod barrier;
 mod change;
 mod events;
 #[cfg(test)]

@@ -9,6 +9,7 @@ use tidegate_base::common::metrics::Sink;
 use tidegate_config::Plan;
 
 use super::{InheritedState, LoadedState};
+use crate::barrier::StartupTopic;
 use crate::lifecycle::boot_error::BootError;
 use crate::lifecycle::upgrade::Prepared;
 use crate::state::Tasks;
@@ -26,6 +27,11 @@ pub(crate) fn done() -> Hook<'static> {
 pub(crate) trait Service: Send + Sync {
     fn start<'a>(&'a self, _tasks: &'a Tasks, _step: Startup) -> Hook<'a> {
         done()
+    }
+
+    /// The state that the node fetches from its peers before [`Startup::Opening`].
+    fn startup_topic(&self) -> Option<Arc<dyn StartupTopic>> {
+        None
     }
 
     fn drain<'a>(&'a self, _step: Drain) -> Hook<'a> {
@@ -192,6 +198,10 @@ impl Services {
         for service in &self.0 {
             service.upgrade(step).await;
         }
+    }
+
+    pub(crate) fn startup_topics(&self) -> Vec<Arc<dyn StartupTopic>> {
+        self.0.iter().filter_map(|service| service.startup_topic()).collect()
     }
 
     pub(crate) fn state_files(&self) -> Vec<Arc<StateFile>> {
