@@ -94,6 +94,16 @@ kinds! {
     ApiKeyChanged = "api_key_changed",
     /// An operator created or revoked an admin token.
     TokenChanged = "token_changed",
+    /// An operator purged responses from the cache.
+    CachePurged = "cache_purged",
+    /// An operator restored the quota of a rate limit key.
+    LimitReset = "limit_reset",
+    /// An operator closed connections.
+    ConnectionsClosed = "connections_closed",
+    /// An operator started a backup.
+    BackupStarted = "backup_started",
+    /// An operator made a request that has no kind of its own.
+    AdminRequest = "admin_request",
 }
 
 /// An event as emitted by a module.
@@ -109,6 +119,8 @@ pub struct Event {
     /// The cause that the node observed itself, such as `status 503`. Events with different causes
     /// are not merged.
     pub cause: Option<String>,
+    /// Whether the event belongs in the history of changes, even if no admin client has caused it.
+    pub is_change: bool,
 }
 
 /// A destination for events. Clones share it, and the default sink discards events.
@@ -134,9 +146,31 @@ impl EventSink {
         text: impl ToString,
         cause: Option<&str>,
     ) {
+        self.emit(kind, subject, text, cause, false);
+    }
+
+    /// Emits an event with [`Event::is_change`] set. Clients' traffic must never cause such an event.
+    pub fn tell_change(
+        &self,
+        kind: EventKind,
+        subject: impl ToString,
+        text: impl ToString,
+        cause: Option<&str>,
+    ) {
+        self.emit(kind, subject, text, cause, true);
+    }
+
+    fn emit(
+        &self,
+        kind: EventKind,
+        subject: impl ToString,
+        text: impl ToString,
+        cause: Option<&str>,
+        is_change: bool,
+    ) {
         if let Some(handler) = &self.0 {
-            let cause = cause.map(str::to_owned);
-            handler(Event { kind, subject: subject.to_string(), text: text.to_string(), cause });
+            let (subject, text) = (subject.to_string(), text.to_string());
+            handler(Event { kind, subject, text, cause: cause.map(str::to_owned), is_change });
         }
     }
 }

@@ -37,11 +37,14 @@ impl TestCluster {
 
     fn emit_cause(&mut self, node: &str, kind: EventKind, subject: &str, cause: Option<&str>) {
         let (text, cause) = (format!("says {node}"), cause.map(str::to_owned));
-        self.add(node, Event { kind, subject: subject.to_owned(), text, cause });
+        self.add(node, Event { kind, subject: subject.to_owned(), text, cause, is_change: false });
     }
 
     fn emit_text(&mut self, node: &str, kind: EventKind, subject: &str, text: String) {
-        self.add(node, Event { kind, subject: subject.to_owned(), text, cause: None });
+        self.add(
+            node,
+            Event { kind, subject: subject.to_owned(), text, cause: None, is_change: false },
+        );
     }
 
     fn add(&mut self, node: &str, event: Event) {
@@ -279,7 +282,13 @@ fn ring_is_bounded_and_reports_omitted_events() {
         ring.add(
             nodes.now,
             1,
-            Event { kind: EventKind::CertificateExpiring, subject, text, cause: None },
+            Event {
+                kind: EventKind::CertificateExpiring,
+                subject,
+                text,
+                cause: None,
+                is_change: false,
+            },
         );
     }
     let response = ring.read(nodes.now + HOLD_BACK_DELAY, &Cursor::since(0), &[]);
@@ -335,7 +344,17 @@ fn burst_of_events_does_not_hide_an_earlier_event_of_the_requested_kind() {
     let (mut ring, now) = (EventRing::new(u64::MAX), time::now());
     let burst = [EventKind::BackendDown; 2 * MAX_EVENTS_PER_READ];
     for kind in [EventKind::ClientBanned].into_iter().chain(burst) {
-        ring.add(now, 1, Event { kind, subject: String::new(), text: String::new(), cause: None });
+        ring.add(
+            now,
+            1,
+            Event {
+                kind,
+                subject: String::new(),
+                text: String::new(),
+                cause: None,
+                is_change: false,
+            },
+        );
     }
     let kinds = [EventKind::ClientBanned.name().to_owned()];
     let response = ring.read(now + HOLD_BACK_DELAY, &Cursor::since(0), &kinds);
