@@ -6,6 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::commands::CommandError;
+use super::credentials::TokenRole;
 use crate::api_types::MissingNode;
 
 /// Maximum length of a key in bytes.
@@ -20,6 +21,22 @@ pub enum KeyAction {
     Show,
     /// Reports the key's usage, and then restores its full quota.
     Reset,
+}
+
+/// The buckets that a request may select.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyScope {
+    /// Any bucket.
+    Any,
+    /// No bucket that a whole rule, country or autonomous system shares.
+    OneClient,
+}
+
+impl KeyScope {
+    /// The buckets that a token with `role` may reset.
+    pub(crate) fn of_reset(role: &TokenRole) -> KeyScope {
+        if *role == TokenRole::Admin { KeyScope::Any } else { KeyScope::OneClient }
+    }
 }
 
 /// The body of a request. It does not implement `Debug`, so that it cannot be logged.
@@ -67,6 +84,9 @@ pub struct BucketUsage {
     /// The plan that has this rate. A key has one bucket for each plan.
     #[serde(default)]
     pub plan: Option<String>,
+    /// Whether the user's API keys select this quota, in a limit that has plans.
+    #[serde(default)]
+    pub current: bool,
     /// Whether responses determine the cost, so that `used` can exceed `quota`.
     #[serde(default)]
     pub metered: bool,

@@ -74,6 +74,11 @@ pub struct TailFilter {
     /// Select traffic from this client IP address or network
     #[arg(long, value_name = "ADDRESS")]
     pub client: Option<String>,
+    /// Select the traffic of this user or client certificate, as the access log's `identity` names it
+    #[arg(long, value_name = "NAME")]
+    // A peer that does not know the field can still follow the other filters.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
     /// Select requests with this method
     #[arg(long)]
     pub method: Option<String>,
@@ -161,6 +166,7 @@ impl TailFilter {
             route: self.route.clone(),
             statuses: statuses.transpose()?,
             client: self.client.as_deref().map(parse_client).transpose()?,
+            user: self.user.clone(),
             method: self.method.as_deref().map(parse_method).transpose()?,
             host: self.host.as_deref().map(parse_host).transpose()?,
             path: self.path.as_deref().map(parse_path).transpose()?,

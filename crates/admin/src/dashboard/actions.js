@@ -2,13 +2,17 @@
 
 import { h, set, setMessage } from "./dom.js";
 import { list, plural } from "./format.js";
-import { SESSION_PATH, apiUrl, showSignIn, tokens } from "./session.js";
+import { SESSION_PATH, apiUrl, grants, showSignIn, tokens } from "./session.js";
 
 let state = { read_only: "not connected" };
 
 /** Stores the latest overview, which the dialogs refer to. */
 export const setState = (latest) => (state = latest);
-export const allowed = () => !state.read_only;
+
+/** The endpoints of the actions that a role may lack although it can change backends. */
+const RESTRICTED_PATHS = { ban: "api/v1/bans", unban: "api/v1/bans/lift", reload: "api/v1/reload" };
+/** Whether the page can perform `action`, or any change if there is no argument. */
+export const allowed = (action) => !state.read_only && grants(RESTRICTED_PATHS[action]);
 
 /** Ends the session, and shows the sign-in page. */
 export async function signOut() {
@@ -168,6 +172,6 @@ export function button(cell, label, subject, title, action) {
   // Screen readers announce a button without its row.
   const name = `${label} ${subject}`;
   if (element.getAttribute("aria-label") !== name) element.setAttribute("aria-label", name);
-  element.hidden = !allowed();
+  element.hidden = !allowed(label);
   return element;
 }

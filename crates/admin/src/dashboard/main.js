@@ -9,7 +9,7 @@ import { listen } from "./stream.js";
 import { drawSummary } from "./summary.js";
 import { mountTail } from "./tail.js";
 import { setClock, shortList, span } from "./format.js";
-import { apiUrl, followSignInLinks, showSignIn, tokens } from "./session.js";
+import { apiUrl, followSignInLinks, grants, showSignIn, tokens } from "./session.js";
 
 /** The node sends an update every second. After this many seconds without one, the data is stale. */
 const STALE_AFTER_S = 5;
@@ -59,8 +59,8 @@ function render() {
   const isVisitor = Boolean(state.read_only?.includes("sign-in link"));
   byId("sign-out").hidden = isVisitor || !tokens().page_token;
   // A page that is read-only for any other reason can still use the tail.
-  byId("tail").hidden = isVisitor || Boolean(state.read_only?.includes("read-only token"));
-  for (const id of ["reload", "ban"]) byId(id).hidden = !allowed();
+  byId("tail").hidden = isVisitor || !grants("api/v1/tail");
+  for (const id of ["reload", "ban"]) byId(id).hidden = !allowed(id);
   document.documentElement.classList.toggle("read-only", !allowed());
   setMessage(byId("read-only"), `This page is read-only: ${(isVisitor && linkError) || state.read_only}.`);
   const gaps = coverage(state.nodes);

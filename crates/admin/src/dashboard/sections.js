@@ -126,7 +126,7 @@ export function drawNavigation(state) {
     const [all, count] = [rows(state), (some) => new Set(some.map(key)).size];
     return { id, name, total: count(all), problems: count(all.filter((row) => level(row) !== "")) };
   });
-  const visible = links.filter(({ id, total }) => !section(id).hidden && (total > 0 || (id === "bans" && actions.allowed())));
+  const visible = links.filter(({ id, total }) => !section(id).hidden && (total > 0 || (id === "bans" && actions.allowed("ban"))));
   if (!document.getElementById("tail").hidden) visible.push({ id: "tail", name: "Tail" });
   reconcile(document.querySelector("nav"), visible, (link) => link.id, (link) => h("a", { href: `#${link.id}` }), (a, { name, total, problems }) => {
     if (total === undefined) set(a, name, "Follow requests and connections", "quiet");
@@ -167,7 +167,7 @@ export function draw(state, words) {
     (rows) => eventsTable(firstOf("events", rows, FIRST_EVENTS, filtered, () => 0, "The latest events come first")));
   show("bans", filter(state.bans), (rows) => bansTable(rows));
   // The section has the button that adds the first ban.
-  section("bans").hidden &&= filtered || !actions.allowed();
+  section("bans").hidden &&= filtered || !actions.allowed("ban");
   show("certificates", filter(certificateRows(state), (c) => [c.error?.message]), (rows) => {
     const first = firstOf("certificates", worstFirst(rows, certificateLevel), FIRST_CERTIFICATES, filtered, () => 0);
     acmeTable(first.filter(isAcme), certificateLevel);

@@ -9,6 +9,9 @@ export const SESSION_PATH = `api/v1/session?path=${encodeURIComponent(directory)
 /** The response to the last sign-in. */
 export const tokens = () => JSON.parse(localStorage.getItem(STORAGE_KEY)) ?? {};
 
+/** Whether the role of the session's token grants a POST request to `path`. */
+export const grants = (path) => !tokens().denied?.includes(`/${path}`);
+
 /** Adds the page token, without which the node ignores the cookie. `EventSource` cannot send it in a header. */
 export function apiUrl(path) {
   const [url, token] = [new URL(path, location), tokens().page_token];

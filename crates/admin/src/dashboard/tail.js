@@ -15,6 +15,7 @@ const FILTERS = [
   ["route", "Route", "Name of a route"],
   ["status", "Status", "Status codes or classes, such as 429,5xx"],
   ["client", "Client", "IP address or network"],
+  ["user", "User", "User name, or the identity in a client certificate"],
   ["method", "Method", "HTTP method"],
   ["host", "Host", "Host or TLS server name"],
   ["path", "Path", "Path prefix, such as /api"],

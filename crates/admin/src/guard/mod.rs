@@ -74,10 +74,10 @@ pub enum Rejection {
     MissingChangeToken,
     /// A page loaded through a proxy that is not trusted.
     UnknownProxy,
-    /// A request that the read-only token does not allow.
+    /// A page that was opened with the read-only token.
     ReadOnlyToken,
-    /// A request that a token with the role `api-keys` does not allow.
-    OutsideStore,
+    /// A page that was opened with a token whose role is `support`.
+    SupportToken,
 }
 
 impl Rejection {
@@ -118,8 +118,8 @@ impl Rejection {
                 "the read-only token grants only metrics and status views; use the token in \
                  admin.token_file"
             }
-            Rejection::OutsideStore => {
-                "this token grants only the API keys of one store; name that store in `?store=`"
+            Rejection::SupportToken => {
+                "the role `support` cannot change backends, bans or the configuration"
             }
             Rejection::UnknownProxy => {
                 "it was loaded through a proxy whose origin is not in admin.trusted_origins"
@@ -261,8 +261,10 @@ impl Guard {
         headers: &HeaderMap,
         origin: Option<&str>,
     ) -> Option<Rejection> {
-        if self.role == TokenRole::Read {
-            return Some(Rejection::ReadOnlyToken);
+        match self.role {
+            TokenRole::Read => return Some(Rejection::ReadOnlyToken),
+            TokenRole::Support => return Some(Rejection::SupportToken),
+            TokenRole::Admin | TokenRole::Deploy | TokenRole::ApiKeys(_) => {}
         }
         let host = single_value(headers, HOST).unwrap_or_default();
         let is_cross_origin = origin.is_some_and(|origin| !self.is_same_origin(origin, conn, host));

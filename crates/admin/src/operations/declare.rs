@@ -7,6 +7,7 @@ use serde::de::DeserializeOwned;
 
 use super::OperationId;
 use crate::api::commands::{CommandError, MAX_BODY_BYTES};
+use crate::api::credentials::TokenRole;
 use crate::guard::Rejection;
 use crate::query::Query;
 use crate::server::response::{HttpResponse, json};
@@ -40,6 +41,7 @@ pub struct Input<'a> {
     pub(crate) body: &'a [u8],
     /// Why the dashboard is read-only for this client, if it is.
     pub(crate) read_only: Option<Rejection>,
+    pub(crate) role: &'a TokenRole,
 }
 
 /// What an operation does. This determines its method and its authorization.

@@ -30,7 +30,7 @@ use crate::api::event_query::EventQuery;
 use crate::api::explain::{self, ExplainRequest, RequestExplanation};
 use crate::api::explain_query::ExplainQuery;
 use crate::api::invitations::Invitation;
-use crate::api::key_usage::{self, KeyRequest, KeyUsage};
+use crate::api::key_usage::{self, KeyRequest, KeyScope, KeyUsage};
 use crate::api::limited_clients::{ClientFilter, LimitedClients};
 use crate::api::purge::{self, PurgeResult};
 use crate::api::running_config::ConfigQuery;
@@ -88,9 +88,9 @@ operations! {
         |input| KeyRequest::from_body(input.body);
 
     /// Restore the full quota of a rate limit key on all nodes
-    ResetLimitKey(KeyRequest) -> KeyUsage: Change "/api/v1/limits/reset"
+    ResetLimitKey((KeyRequest, KeyScope)) -> KeyUsage: Change "/api/v1/limits/reset"
         { body: Some("KeyRequest"), max_bytes: key_usage::MAX_BODY_BYTES }
-        |input| KeyRequest::from_body(input.body);
+        |input| Ok((KeyRequest::from_body(input.body)?, KeyScope::of_reset(input.role)));
 
     /// List the API keys of a store
     GetApiKeys(ApiKeyQuery) -> ApiKeyList: Read "/api/v1/api-keys" {}

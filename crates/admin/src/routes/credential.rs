@@ -4,7 +4,9 @@ use hyper::Method;
 use hyper::header::AUTHORIZATION;
 use hyper::http::request::Parts;
 
+use super::roles::Audience;
 use super::route::Route;
+use crate::api::credentials::TokenRole;
 use crate::guard::{Guard, Rejection, SIGN_IN_HEADER};
 use crate::server::connection_info::ConnectionInfo;
 
@@ -49,7 +51,8 @@ pub(super) fn authenticate(
     // A wrong token counts as none, because Prometheus sends the same token to all nodes.
     let may_read = guard.authorize_visitor(conn, &head.headers)?;
     // A session would have the role of the guard's token, so visitors cannot start one.
-    let is_read = !is_sign_in && route.is_none_or(Route::accepts_read_token);
+    let is_read = !is_sign_in
+        && route.is_none_or(|route| Audience::of(route).includes(&TokenRole::Read, None));
     if (may_read && is_read) || route.is_some_and(Route::is_public) {
         Ok(Credential::Absent)
     } else {

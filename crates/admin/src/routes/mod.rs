@@ -3,6 +3,7 @@
 
 mod credential;
 mod privileged;
+mod roles;
 mod route;
 #[cfg(test)]
 mod tests;
@@ -18,8 +19,10 @@ use serde_json::json;
 use tidegate_base::common::time;
 
 use self::credential::{Credential, authenticate};
+use self::roles::Audience;
 use self::route::Route;
 use crate::api::commands::CommandError;
+use crate::api::credentials::TokenRole;
 use crate::api::event_query::EventQuery;
 use crate::api_types::Events;
 use crate::caller::Caller;
@@ -44,6 +47,7 @@ const LOG_TARGET: &str = "tidegate::admin::server";
 pub struct AuthorizedRequest {
     route: Route,
     client: Caller,
+    role: TokenRole,
     query: Query,
     headers: HeaderMap,
     /// Why the dashboard is read-only for this client, if it is.
@@ -107,8 +111,9 @@ pub fn authorize(
         return Err(Box::new(response));
     }
     let query = Query::parse(&head.uri);
-    if let Err(rejection) = route.check_role(&guard.role, &query) {
-        return Err(Box::new(rejection_response(rejection)));
+    let audience = Audience::of(route);
+    if !audience.includes(&guard.role, query.get("store")) {
+        return Err(Box::new(error(StatusCode::FORBIDDEN, &audience.rejection(&guard.role))));
     }
     if let Some(subject) = route.privileged_subject() {
         privileged::authorize(subject, conn, uses_session)?;
@@ -144,6 +149,7 @@ pub fn authorize(
     Ok(AuthorizedRequest {
         route,
         client: Caller { address: conn.peer_ip, token: guard.token_name.clone() },
+        role: guard.role.clone(),
         headers: head.headers.clone(),
         read_only,
         query,
@@ -155,7 +161,7 @@ pub fn authorize(
 /// Handles an authorized request. `body` is empty for routes without one. HEAD is handled like GET,
 /// and the server omits the body.
 pub async fn handle(request: AuthorizedRequest, body: &[u8], api: &dyn NodeApi) -> HttpResponse {
-    let AuthorizedRequest { route, client, query, headers, read_only, session, token_socket } =
+    let AuthorizedRequest { route, client, role, query, headers, read_only, session, token_socket } =
         request;
     // The permit delays the handover of a binary upgrade until this change is complete.
     let _permit = match route.change_kind() {
@@ -175,6 +181,7 @@ pub async fn handle(request: AuthorizedRequest, body: &[u8], api: &dyn NodeApi) 
             let change_token = session.as_ref().map(|session| &session.change_token);
             let page_token = session.as_ref().map(|session| &session.page_token);
             let mut tokens = json!({ "change": change_token, "page_token": page_token });
+            tokens["denied"] = json!(roles::denied_paths(&role));
             if let Some(code) = session.as_ref().and_then(|session| session.sign_in_code.as_ref()) {
                 tokens["sign_in_code"] = json!(code);
             }
@@ -195,7 +202,7 @@ pub async fn handle(request: AuthorizedRequest, body: &[u8], api: &dyn NodeApi) 
         // Only HEAD reaches this point; `stream` handles GET.
         Route::EventStream | Route::OverviewStream => respond(StatusCode::OK, EVENT_STREAM, ""),
         Route::Operation(id) => {
-            let input = Input { query: &query, headers: &headers, body, read_only };
+            let input = Input { query: &query, headers: &headers, body, read_only, role: &role };
             if route.is_mutating() {
                 // Not every change has an event, and an upgrade ends this process.
                 let (path, token) = (id.spec().path, client.token.as_deref());

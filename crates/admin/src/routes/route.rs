@@ -2,11 +2,8 @@
 
 use hyper::Method;
 
-use crate::api::credentials::TokenRole;
-use crate::guard::Rejection;
 use crate::node_api::ChangeKind;
-use crate::operations::{Effect, OperationId, View};
-use crate::query::Query;
+use crate::operations::{Effect, OperationId};
 use crate::{assets, manual};
 
 /// An endpoint.
@@ -59,19 +56,6 @@ impl Route {
         matches!(self, Route::Live | Route::Ready | Route::Asset(..) | Route::Manual(_))
     }
 
-    /// Checks that a token with `role` may use the route with `query`.
-    pub(super) fn check_role(self, role: &TokenRole, query: &Query) -> Result<(), Rejection> {
-        match role {
-            TokenRole::Admin => Ok(()),
-            TokenRole::Read if self.accepts_read_token() => Ok(()),
-            TokenRole::Read => Err(Rejection::ReadOnlyToken),
-            TokenRole::ApiKeys(store) => {
-                let is_in_store = self.manages_api_keys() && query.get("store") == Some(store);
-                if is_in_store || self.is_public() { Ok(()) } else { Err(Rejection::OutsideStore) }
-            }
-        }
-    }
-
     /// The resource that the route changes, if the change gives control of the whole cluster.
     pub(super) fn privileged_subject(self) -> Option<&'static str> {
         match self {
@@ -81,32 +65,6 @@ impl Route {
             _ if self.effect() == Effect::Reconfigure => Some("the shared configuration"),
             _ => None,
         }
-    }
-
-    fn manages_api_keys(self) -> bool {
-        use OperationId::{
-            AddApiKey, GetApiKeys, ImportApiKeys, RemoveApiUser, RevokeApiKeys, SetApiKeys,
-        };
-        matches!(
-            self,
-            Route::Operation(
-                GetApiKeys | AddApiKey | SetApiKeys | RevokeApiKeys | RemoveApiUser | ImportApiKeys
-            )
-        )
-    }
-
-    /// Whether the read-only token grants the route. Operations are listed by name, because some
-    /// that change nothing still reveal the configuration or the contents of requests.
-    pub(super) fn accepts_read_token(self) -> bool {
-        let Route::Operation(id) = self else { return true };
-        View::of(id).is_some()
-            || matches!(
-                id,
-                OperationId::GetOverview
-                    | OperationId::GetEvents
-                    | OperationId::GetLimitedClients
-                    | OperationId::GetSplits
-            )
     }
 
     pub(super) fn effect(self) -> Effect {

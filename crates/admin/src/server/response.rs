@@ -30,6 +30,7 @@ pub(crate) const HTML: &str = "text/html; charset=utf-8";
 pub(crate) fn command_error_response(rejection: &CommandError) -> HttpResponse {
     let status = match rejection {
         CommandError::Invalid(_) => StatusCode::BAD_REQUEST,
+        CommandError::Forbidden(_) => StatusCode::FORBIDDEN,
         CommandError::NotFound(_) => StatusCode::NOT_FOUND,
         CommandError::Conflict(_) => StatusCode::CONFLICT,
         CommandError::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
@@ -82,7 +83,7 @@ pub(crate) fn rejection_response(rejection: Rejection) -> HttpResponse {
         | Rejection::TlsRequired
         | Rejection::MissingChangeToken
         | Rejection::ReadOnlyToken
-        | Rejection::OutsideStore
+        | Rejection::SupportToken
         | Rejection::UnknownProxy => {
             return error(StatusCode::FORBIDDEN, rejection.message());
         }

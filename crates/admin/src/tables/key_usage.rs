@@ -33,6 +33,9 @@ fn cells(bucket: &BucketUsage) -> [String; 8] {
     if let Some(plan) = &bucket.plan {
         rate = format!("{rate} (plan {plan})");
     }
+    if bucket.current {
+        rate += ", current";
+    }
     if bucket.metered && !bucket.exempt {
         rate += ", metered";
     }

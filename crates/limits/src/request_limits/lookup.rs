@@ -53,6 +53,11 @@ impl KeyBucket {
         }
     }
 
+    /// Whether this bucket, which `text` names, counts a whole rule, country or autonomous system.
+    pub fn is_shared(&self, text: &str) -> bool {
+        self.by == "rule" || self.limiter.parse_geo_value(text).is_some()
+    }
+
     /// The buckets of `limiter` for the address or identity in `text`.
     pub fn find(limiter: &Arc<Limiter>, text: &str) -> Vec<KeyBucket> {
         let address = limiter.parse_address(text);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tidegate_admin::api::commands::CommandError::{Conflict, Invalid, Unavailable};
 use tidegate_admin::api::credentials::{NewApiKey, NewToken};
-use tidegate_admin::api::key_usage::KeyAction;
+use tidegate_admin::api::key_usage::{KeyAction, KeyScope};
 use tidegate_admin::guard::AuthFailures;
 use tidegate_admin::node_api::{ApiFuture, NODE_STOPPED};
 use tidegate_admin::operations::{Done, Leaving, Operation, ReloadStarted, Reply};
@@ -121,8 +121,14 @@ serve! {
     };
     GetEvents => |api, query| api.event_feed.cluster_events(&query).await.map_err(Invalid);
     GetLimitedClients => |api, filter| Ok(api.limited.select_limited_clients(&filter).await);
-    ShowLimitKey => |api, request| api.limit_keys.key_usage(&request, KeyAction::Show).await;
-    ResetLimitKey => |api, request| api.limit_keys.key_usage(&request, KeyAction::Reset).await;
+    ShowLimitKey => |api, request| {
+        let mut usage = api.limit_keys.key_usage(&request, KeyAction::Show, KeyScope::Any).await?;
+        api.limit_keys.mark_plans(&api.credentials, &request.key, &mut usage.limits).await;
+        Ok(usage)
+    };
+    ResetLimitKey => |api, (request, scope)| {
+        api.limit_keys.key_usage(&request, KeyAction::Reset, scope).await
+    };
     GetApiKeys => |api, query| {
         let (store, has_usage) = (query.store.clone(), query.has_usage);
         let mut list = api.credentials.list_keys(query).await?;

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use tidegate_admin::api::commands::CommandError;
-use tidegate_admin::api::key_usage::{BucketUsage, KeyAction, KeyRequest, KeyUsage};
+use tidegate_admin::api::key_usage::{BucketUsage, KeyAction, KeyRequest, KeyScope, KeyUsage};
 use tidegate_admin::api::limited_clients::is_limit_of;
 use tidegate_admin::api_types::{MissingNode, NodeResponses};
 use tidegate_base::common::{KeyHash, LimitId, time};
@@ -52,8 +52,15 @@ impl LimitKeys {
         &self,
         request: &KeyRequest,
         action: KeyAction,
+        scope: KeyScope,
     ) -> Result<KeyUsage, CommandError> {
-        let buckets = self.find_buckets(request)?;
+        let mut buckets = self.find_buckets(request)?;
+        buckets.retain(|named| scope == KeyScope::Any || !named.bucket.is_shared(&request.key));
+        if buckets.is_empty() {
+            let message = "this key names a quota that many clients share; resetting it requires \
+                           the role `admin`";
+            return Err(CommandError::Forbidden(message.to_owned()));
+        }
         let reset = action == KeyAction::Reset;
         let mut usage = KeyUsage { limits: Vec::new(), missing: self.failed_members() };
         for chunk in buckets.chunks(BUCKETS_PER_QUERY) {
@@ -279,6 +286,7 @@ impl NamedBucket {
                 overridden: override_text.is_some(),
                 exempt: *is_exempt,
                 plan: plan.cloned(),
+                current: false,
                 metered: limiter.is_metered(),
                 quota: if *is_blocked { 0 } else { quota as u64 },
                 used: if limiter.is_metered() {

@@ -1,10 +1,14 @@
-//! Adds the current usage of each user to a list of API keys.
+//! Relates API keys to rate limits: the usage of listed users, and the plan of one user.
+
+use std::collections::HashMap;
 
 use tidegate_admin::api::credentials::{ApiKey, ApiKeyList};
-use tidegate_limits::request_limits::PlanSource;
+use tidegate_admin::api::key_usage::BucketUsage;
+use tidegate_limits::request_limits::{PlanSource, RequestLimit};
+use tidegate_proxy::plan::jwt_plan::ApiKeySource;
 
 use super::key_usage::{BUCKETS_PER_QUERY, LimitKeys, NamedBucket};
-use crate::services::credentials::{StoreLimit, limits_of_store};
+use crate::services::credentials::{CredentialService, StoreLimit, key_sources, limits_of_store};
 
 impl LimitKeys {
     /// Queries all nodes for the usage of the users in `list`, which is a page of `store`.
@@ -31,6 +35,78 @@ impl LimitKeys {
         }
         list.missing.sort_by(|a, b| a.node.cmp(&b.node));
         list.missing.dedup_by(|a, b| a.node == b.node);
+    }
+
+    /// Marks the `rows` whose plan the API keys of `name` select. A plan from a JWT or an auth
+    /// service is known only during a request, so it stays unmarked.
+    pub(super) async fn mark_plans(
+        &self,
+        credentials: &CredentialService,
+        name: &str,
+        rows: &mut Vec<BucketUsage>,
+    ) {
+        let snapshot = self.node.config.snapshot();
+        // Many limits can share a keys file, which is searched only once.
+        let mut searches = HashMap::new();
+        for rule in &snapshot.rules {
+            let (Some(plan), Some(http)) = (&rule.plan.http, &rule.http) else { continue };
+            let sources = key_sources(plan);
+            for limit in Vec::from_iter(http.limits()) {
+                let (settings, Some(plans)) = (limit.plan(), &limit.plan().plans) else { continue };
+                let (PlanSource::Claim(plan_claim), true) = (&plans.source, settings.per_user)
+                else {
+                    continue;
+                };
+                let claim = settings.claim.as_deref();
+                for &(source, prefix) in &sources {
+                    let Some(value) = name.strip_prefix(prefix) else { continue };
+                    let search = match source {
+                        ApiKeySource::File(file) => (Some(&file.path), None, claim, value),
+                        ApiKeySource::Store(store) => (None, Some(store), claim, value),
+                    };
+                    if !searches.contains_key(&search) {
+                        let keys = credentials.find_keys(source, claim, value).await;
+                        searches.insert(search, keys);
+                    }
+                    for key in &searches[&search] {
+                        mark_plan(rows, limit, key.get(plan_claim));
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Marks the rows of `limit` that count a user who has the plan `claimed`.
+fn mark_plan(rows: &mut Vec<BucketUsage>, limit: &RequestLimit, claimed: Option<&str>) {
+    let mut plans = limit.plan().plans.iter().flat_map(|plans| &plans.quotas);
+    let plan = plans.find(|(name, _)| Some(&**name) == claimed);
+    let name = plan.map(|(name, _)| &**name);
+    // An override or an exemption of the key replaces all plans.
+    let is_user_row = |row: &BucketUsage| {
+        row.limit == *limit.name()
+            && Some(row.by.as_str()) == limit.plan().value_name()
+            && (row.plan.is_some() || !(row.overridden || row.exempt))
+    };
+    let mut has_row = false;
+    for row in rows.iter_mut().filter(|row| is_user_row(row) && row.plan.as_deref() == name) {
+        (row.current, has_row) = (true, true);
+    }
+    // An exempt plan has no bucket.
+    if !has_row && let Some(index) = rows.iter().position(is_user_row) {
+        let row = BucketUsage {
+            plan: name.map(str::to_owned),
+            current: true,
+            exempt: true,
+            rate_text: "exempt".to_owned(),
+            node: None,
+            quota: 0,
+            used: 0,
+            remaining: 0,
+            reset_s: 0.0,
+            ..rows[index].clone()
+        };
+        rows.insert(index, row);
     }
 }
 

@@ -216,7 +216,7 @@ pub(super) fn reason(record: &Record) -> &'static str {
 }
 
 /// The request's user, or else the identity in the client certificate.
-fn identity(record: &Record) -> Option<&str> {
+pub(super) fn identity(record: &Record) -> Option<&str> {
     let user = record.request.as_ref().and_then(|request| request.user.as_deref());
     user.or_else(|| record.tls.as_ref()?.identity.as_deref())
 }

@@ -172,6 +172,8 @@ pub enum CommandKind {
 pub enum CommandError {
     /// The request is malformed.
     Invalid(String),
+    /// The token's role grants the operation, but not with these arguments.
+    Forbidden(String),
     /// The backend, rule or ban does not exist.
     NotFound(String),
     /// The command conflicts with the current state.
@@ -187,6 +189,7 @@ impl CommandError {
     pub fn message(&self) -> Cow<'_, str> {
         match self {
             CommandError::Invalid(text)
+            | CommandError::Forbidden(text)
             | CommandError::NotFound(text)
             | CommandError::Unavailable(text)
             | CommandError::Conflict(text) => text.into(),

@@ -18,6 +18,10 @@ pub enum TokenRole {
     Admin,
     /// Metrics and status views.
     Read,
+    /// Status views, splits, drains and changes of backends.
+    Deploy,
+    /// Status views, the limits of single clients, `tail` and `explain`.
+    Support,
     /// The operations on the API keys of the store with this name.
     ApiKeys(String),
 }
@@ -29,7 +33,7 @@ pub enum TokenRole {
 pub struct TokenRequest {
     /// The name that events show, and by which the token is revoked.
     pub name: String,
-    /// `read`, `api-keys` or `admin`.
+    /// `read`, `deploy`, `support`, `api-keys` or `admin`.
     pub role: String,
     /// The store whose keys the role `api-keys` manages.
     pub store: Option<String>,
@@ -71,7 +75,7 @@ pub struct TokenList {
 pub struct AdminToken {
     /// The token's name.
     pub name: String,
-    /// `read`, `api-keys` or `admin`. Later versions may add roles.
+    /// `read`, `deploy`, `support`, `api-keys` or `admin`. Later versions may add roles.
     pub role: String,
     /// The store whose keys the role `api-keys` manages.
     pub store: Option<String>,
@@ -86,6 +90,8 @@ impl TokenRole {
         match (token.role.as_str(), &token.store) {
             ("admin", None) => Some(TokenRole::Admin),
             ("read", None) => Some(TokenRole::Read),
+            ("deploy", None) => Some(TokenRole::Deploy),
+            ("support", None) => Some(TokenRole::Support),
             ("api-keys", Some(store)) => Some(TokenRole::ApiKeys(store.clone())),
             _ => None,
         }
@@ -101,7 +107,8 @@ impl TokenRequest {
             Token { name: parse_name("name", &name)?, role, store, created_ms: time::unix_ms() };
         if TokenRole::of(&token).is_none() {
             return Err(invalid(
-                "`role` must be `api-keys` with a `store`, or `read` or `admin` without one",
+                "`role` must be `api-keys` with a `store`, or `read`, `deploy`, `support` or `admin` \
+                 without one",
             ));
         }
         let secret = generate_secret(TOKEN_PREFIX);

@@ -195,6 +195,13 @@ impl ApiKeys {
         })
     }
 
+    /// The user and the claims of each key, with its expiry time in Unix milliseconds.
+    pub fn key_rows(&self) -> impl Iterator<Item = (KeyRow, u64)> {
+        let entries = self.index.entries().iter();
+        entries
+            .map(|entry| (KeyRow::new(self.values_of(entry), &self.claim_names), entry.expires_ms))
+    }
+
     /// The names of the values in [`Self::rows`].
     pub fn value_names(&self) -> impl Iterator<Item = &str> {
         iter::once("user").chain(self.claim_names()).chain(["expires"])

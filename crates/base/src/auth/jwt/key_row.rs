@@ -41,7 +41,7 @@ impl KeyRow {
     }
 
     /// The value in the column `name`, in any case. An empty cell is a missing claim.
-    pub(super) fn get(&self, name: &str) -> Option<&str> {
+    pub fn get(&self, name: &str) -> Option<&str> {
         let is_lowercase = name.bytes().all(|byte| byte.is_ascii() && !byte.is_ascii_uppercase());
         let name = if is_lowercase { Cow::Borrowed(name) } else { Cow::Owned(name.to_lowercase()) };
         let (values, names) = self.text.split_at(self.names_start);

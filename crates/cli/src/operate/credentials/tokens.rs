@@ -16,8 +16,9 @@ pub(crate) enum TokensCommand {
     Create {
         /// Name the token, for events and for `revoke`
         name: String,
-        /// Grant metrics and status views, the keys of one store, or everything
-        #[arg(long, value_parser = ["read", "api-keys", "admin"])]
+        /// Grant status views (`read`), also splits, drains and backend changes (`deploy`), also one
+        /// client's limits, `tail` and `explain` (`support`), the keys of one store, or everything
+        #[arg(long, value_parser = ["read", "deploy", "support", "api-keys", "admin"])]
         role: String,
         /// Restrict the role `api-keys` to this store
         #[arg(long, value_name = "NAME", required_if_eq("role", "api-keys"))]

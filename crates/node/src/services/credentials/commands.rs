@@ -10,9 +10,11 @@ use tidegate_admin::api::credentials::{
     ApiKeyList, ApiKeyQuery, Page, StoreChange, StoreReceipt, TokenList,
 };
 use tidegate_admin::api_types::MissingNode;
+use tidegate_base::auth::jwt::KeyRow;
 use tidegate_base::common::events::EventKind;
 use tidegate_base::common::time;
 use tidegate_credentials::{Command, KeyCommand, Outcome, Rejection, Replica};
+use tidegate_proxy::plan::jwt_plan::ApiKeySource;
 
 use super::access_warnings::side_effects;
 use super::peers::{Peer, within};
@@ -34,6 +36,41 @@ impl CredentialService {
             .store
             .with_replica(move |replica| Ok(query.select(&replica.state(), &revocations)));
         list.await.map_err(unavailable)
+    }
+
+    /// Returns the user and the claims of the unexpired keys in `source` whose `claim` has `value`.
+    /// Without a `claim`, `value` is the user. An unreadable store has no keys.
+    pub(crate) async fn find_keys(
+        &self,
+        source: &ApiKeySource,
+        claim: Option<&str>,
+        value: &str,
+    ) -> Vec<Arc<KeyRow>> {
+        let (claim, value) = (claim.map(str::to_owned), value.to_owned());
+        let user = claim.is_none().then(|| value.clone());
+        let now_ms = tidegate_base::common::time::unix_ms();
+        let select = move |(row, expires_ms): (Arc<KeyRow>, u64)| {
+            let actual = claim.as_deref().map_or(Some(row.user()), |claim| row.get(claim));
+            (actual == Some(value.as_str()) && now_ms < expires_ms).then_some(row)
+        };
+        match source.clone() {
+            ApiKeySource::File(file) => {
+                let search = move || {
+                    let rows = file.keys.key_rows();
+                    Vec::from_iter(rows.filter_map(|(row, expiry)| select((row.into(), expiry))))
+                };
+                tokio::task::spawn_blocking(search).await.unwrap_or_default()
+            }
+            ApiKeySource::Store(name) => {
+                let search = self.store.with_replica(move |replica| {
+                    let state = replica.state();
+                    let Some(store) = state.stores.get(&name) else { return Ok(Vec::new()) };
+                    let keys = store.keys(user.as_deref(), None);
+                    Ok(keys.filter_map(|(_, key)| select((key.row, key.expires_ms))).collect())
+                });
+                search.await.unwrap_or_default()
+            }
+        }
     }
 
     pub(crate) fn list_tokens(&self, page: &Page) -> Result<TokenList, CommandError> {

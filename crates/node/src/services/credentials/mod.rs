@@ -18,6 +18,6 @@ mod uses;
 pub(crate) use service::CredentialService;
 pub(crate) use store::CredentialStore;
 pub(crate) use transfer_error::TransferError;
-pub(crate) use uses::{StoreLimit, limits_of_store, uses_store};
+pub(crate) use uses::{StoreLimit, key_sources, limits_of_store, uses_store};
 
 const LOG_TARGET: &str = "tidegate::node::credentials";

@@ -78,14 +78,24 @@ fn plans_selected_by<'a>(claim: &str, limits: &[StoreLimit<'a>]) -> Vec<&'a str>
 
 /// The name of each store that a rule uses, with its `user_prefix`.
 pub(super) fn stores_of(http: &HttpPlan) -> BTreeSet<(&str, &str)> {
-    let mut stores = BTreeSet::new();
+    let stores = key_sources(http).into_iter().filter_map(|(source, prefix)| match source {
+        ApiKeySource::Store(name) => Some((name.as_str(), prefix)),
+        ApiKeySource::File(_) => None,
+    });
+    stores.collect()
+}
+
+/// The keys files and stores that a rule uses, each with its `user_prefix`.
+pub(crate) fn key_sources(http: &HttpPlan) -> Vec<(&ApiKeySource, &str)> {
+    let mut sources = Vec::new();
     for auth in http.all_options().flat_map(|options| &options.auth) {
         if let AuthMethod::Jwt(plan) = &auth.by
             && let Some(keys) = &plan.api_keys
-            && let ApiKeySource::Store(name) = &keys.source
         {
-            stores.insert((name.as_str(), keys.user_prefix.as_deref().unwrap_or_default()));
+            sources.push((&keys.source, keys.user_prefix.as_deref().unwrap_or_default()));
         }
     }
-    stores
+    // Routes inherit the source of their rule.
+    sources.dedup();
+    sources
 }

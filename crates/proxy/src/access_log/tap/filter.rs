@@ -9,7 +9,7 @@ use tidegate_base::common::time;
 use tidegate_http::uri::path::{normalize, to_comparable};
 
 use super::addresses::BackendAddresses;
-use crate::access_log::format::{reason, redacted_target};
+use crate::access_log::format::{identity, reason, redacted_target};
 use crate::access_log::record::{Record, RequestDetails};
 use crate::plan::http_plan::top_level_name;
 
@@ -25,6 +25,8 @@ pub struct TapFilter {
     pub statuses: Option<Vec<RangeInclusive<u16>>>,
     /// The client's network.
     pub client: Option<IpNet>,
+    /// The `identity` field.
+    pub user: Option<String>,
     /// The HTTP method, in any letter case.
     pub method: Option<String>,
     /// The host of a request, or the TLS server name of a connection, without a port.
@@ -80,6 +82,7 @@ impl TapFilter {
         self.rule.as_deref().is_none_or(|rule| rule == &*record.rule.0)
             && self.slower_than.is_none_or(|limit| record.total > limit)
             && self.client.is_none_or(|network| network.contains(&record.client.ip()))
+            && self.user.as_deref().is_none_or(|user| identity(record) == Some(user))
             && self.reason.as_deref().is_none_or(|label| label == reason(record))
             && self.backend.as_ref().is_none_or(|backend| backend.matches(record))
             && self.host.as_deref().is_none_or(|host| has_host(record, host))
