@@ -102,6 +102,7 @@ fn derive_schemas() -> Value {
         purge::PurgeRequest,
         running_config::RunningConfig,
         shared_config::ApplyReport,
+        shared_config::ConfigDiff,
         shared_config::ConfigHistory,
         splits::SplitRequest,
         splits::Splits,

@@ -1,10 +1,12 @@
 //! The API of shared configuration: applying a bundle, rolling back, and the history.
 
 use std::fmt;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use tidegate_base::common::text::masked;
 
 use super::commands::CommandError;
 use crate::api_types::SiteChange;
@@ -14,6 +16,11 @@ use crate::schema_types;
 
 /// Maximum size of a bundle. The cluster cannot replicate a larger bundle.
 pub const MAX_BODY_BYTES: usize = 32 << 20;
+/// Maximum size of a revision's message.
+const MAX_MESSAGE_BYTES: usize = 500;
+
+/// An apply or a rollback, with its options and its message.
+pub type ChangeRequest = (ConfigChange, ChangeOptions, Option<String>);
 
 /// A requested change. A bundle contains secrets, so this type does not implement `Debug`.
 #[derive(Clone)]
@@ -48,7 +55,7 @@ impl ConfigChange {
     pub(crate) fn parse(
         query: &Query,
         bundle: Option<&[u8]>,
-    ) -> Result<(ConfigChange, ChangeOptions), CommandError> {
+    ) -> Result<ChangeRequest, CommandError> {
         // A misspelled `dry_run` must not turn into a real change.
         let known = [
             "revision",
@@ -59,6 +66,7 @@ impl ConfigChange {
             "allow_missing",
             "allow_removal",
             "force",
+            "message",
         ];
         query.reject_unknown(if bundle.is_some() { &known[3..] } else { &known })?;
         let flag =
@@ -82,7 +90,36 @@ impl ConfigChange {
             Some(bundle) => ConfigChange::Apply(Bytes::copy_from_slice(bundle)),
             None => ConfigChange::Rollback(number("revision")?),
         };
-        Ok((change, options))
+        Ok((change, options, query.get("message").and_then(revision_message)))
+    }
+}
+
+/// Makes `text` one line of plain text with a limited size. Returns `None` if it is blank. A long
+/// text is truncated, because it is often a commit message, which must not fail a deployment.
+pub fn revision_message(text: &str) -> Option<String> {
+    let mut message = masked(&Vec::from_iter(text.split_whitespace()).join(" "));
+    if message.len() > MAX_MESSAGE_BYTES {
+        message.truncate(message.floor_char_boundary(MAX_MESSAGE_BYTES - '…'.len_utf8()));
+        message.push('…');
+    }
+    (!message.is_empty()).then_some(message)
+}
+
+/// Selects the revisions to compare.
+#[derive(Clone, Copy, Debug)]
+pub struct DiffQuery {
+    /// The revision with the old values.
+    pub from: u64,
+    /// The revision with the new values. The default is the current revision.
+    pub to: Option<u64>,
+}
+
+impl DiffQuery {
+    pub(crate) fn parse(query: &Query) -> Result<DiffQuery, CommandError> {
+        query.reject_unknown(&["from", "to"])?;
+        let number = |name| parameter(query, name, "a revision number");
+        let missing = || CommandError::Invalid("the URL needs a revision, as in `?from=1`".into());
+        Ok(DiffQuery { from: number("from")?.ok_or_else(missing)?, to: number("to")? })
     }
 }
 
@@ -332,4 +369,48 @@ pub struct RevisionInfo {
     pub restores: Option<u64>,
     /// The rules that it added, changed and removed.
     pub summary: String,
+    /// The name of the author's token, if that token is from the credential store.
+    #[serde(default)]
+    pub token: Option<String>,
+    /// The author's IP address.
+    #[serde(default)]
+    pub client: Option<IpAddr>,
+    /// The author's description of the change.
+    #[serde(default)]
+    pub message: Option<String>,
+}
+
+/// `GET /api/v1/config/diff`. Secrets are masked.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct ConfigDiff {
+    /// The revision with the old values.
+    pub from: u64,
+    /// The revision with the new values.
+    pub to: u64,
+    /// The settings that differ.
+    pub changes: Vec<Difference>,
+    /// The sites that are added, changed and removed.
+    pub sites: Vec<SiteChange>,
+    /// The referenced files that differ, and the changed configuration files that neither `changes`
+    /// nor `sites` names.
+    pub files: Vec<FileDifference>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn message_becomes_one_bounded_line_of_text() {
+        let parse = |query: &str| {
+            let query = Query::parse(&format!("/?{query}").parse().unwrap());
+            ConfigChange::parse(&query, None).unwrap().2
+        };
+        assert_eq!(parse("message=+Fix%0A%0Ait%1B%5B2J%E2%80%AE").unwrap(), "Fix it?[2J?");
+        assert_eq!((parse("message=%0A"), parse("force=true")), (None, None));
+        let long = parse(&format!("message={}", "%C3%A4".repeat(251))).unwrap();
+        assert_eq!(long, "ä".repeat(248) + "…");
+        assert_eq!(revision_message(&long).as_ref(), Some(&long));
+    }
 }

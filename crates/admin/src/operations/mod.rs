@@ -35,7 +35,8 @@ use crate::api::limited_clients::{ClientFilter, LimitedClients};
 use crate::api::purge::{self, PurgeResult};
 use crate::api::running_config::ConfigQuery;
 use crate::api::shared_config::{
-    self, ApplyOutcome, ApplyReport, ChangeOptions, ConfigChange, ConfigHistory,
+    self, ApplyOutcome, ApplyReport, ChangeRequest, ConfigChange, ConfigDiff, ConfigHistory,
+    DiffQuery,
 };
 use crate::api::splits::{SplitRequest, Splits};
 use crate::api::tail::{TailBatch, TailRequest};
@@ -170,17 +171,21 @@ operations! {
         |input| ConfigQuery::parse(input.query), config_response;
 
     /// Validate a bundle on all nodes and activate it everywhere
-    ApplyConfig((ConfigChange, ChangeOptions)) -> ApplyReport: Reconfigure "/api/v1/config/apply"
+    ApplyConfig(ChangeRequest) -> ApplyReport: Reconfigure "/api/v1/config/apply"
         { body: Some("Bundle"), max_bytes: shared_config::MAX_BODY_BYTES }
         |input| ConfigChange::parse(input.query, Some(input.body)), report_response;
 
     /// Apply the bundle of an earlier revision
-    RollBackConfig((ConfigChange, ChangeOptions)) -> ApplyReport:
+    RollBackConfig(ChangeRequest) -> ApplyReport:
         Reconfigure "/api/v1/config/rollback" {}
         |input| ConfigChange::parse(input.query, None), report_response;
 
     /// List the recent revisions
     GetConfigHistory(()) -> ConfigHistory: Read "/api/v1/config/history" {} |_| Ok(());
+
+    /// Compare two revisions
+    GetConfigDiff(DiffQuery) -> ConfigDiff: Read "/api/v1/config/diff" {}
+        |input| DiffQuery::parse(input.query);
 
     /// Reload the configuration of this node
     Reload(()) -> ReloadStarted: Change "/api/v1/reload" { status: StatusCode::ACCEPTED }

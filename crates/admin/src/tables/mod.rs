@@ -46,7 +46,7 @@ pub use members::render_members;
 pub use purge::render_purge_result;
 pub use reload::render_reload_result;
 pub use rules::{render_rules, render_rules_all_nodes};
-pub use shared_config::{render_apply_report, render_config_history};
+pub use shared_config::{render_apply_report, render_config_diff, render_config_history};
 pub use shared_problems::merge_cluster_problems;
 pub use splits::render_splits;
 pub use status::{StatusExtras, render_status, render_status_with};

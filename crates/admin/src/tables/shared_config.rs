@@ -5,8 +5,10 @@ use std::collections::BTreeSet;
 use tidegate_base::common::text::phrases::pluralize;
 
 use super::layout::{Table, Width, short_digest, truncate};
-use crate::api::shared_config::{ApplyOutcome, ApplyReport, ConfigHistory, Difference, NodeResult};
-use crate::api_types::path_within_route;
+use crate::api::shared_config::{
+    ApplyOutcome, ApplyReport, ConfigDiff, ConfigHistory, Difference, FileDifference, NodeResult,
+};
+use crate::api_types::{SiteChange, path_within_route};
 use crate::humanize;
 
 /// Maximum number of differences to list. The JSON output has all of them.
@@ -17,8 +19,12 @@ const MAX_DIFFERENCES: usize = 100;
 pub fn render_apply_report(report: &ApplyReport, is_dry_run: bool) -> String {
     // The differences of the first revision are usually the whole configuration.
     let is_summary = report.parent.is_none() && !is_dry_run;
-    let mut lines = if is_summary { summarize_changes(report) } else { list_changes(report) };
-    lines.extend(summarize_sites(report));
+    let mut lines = if is_summary {
+        summarize_changes(report)
+    } else {
+        list_changes(&report.changes, &report.files)
+    };
+    lines.extend(summarize_sites(&report.sites));
     let warnings: BTreeSet<_> = report.nodes.iter().flat_map(|node| &node.warnings).collect();
     lines.extend(warnings.into_iter().map(|warning| format!("warning: {warning}")));
     let name_width = report.nodes.iter().map(|node| node.node.chars().count()).max().unwrap_or(0);
@@ -53,19 +59,27 @@ pub fn render_apply_report(report: &ApplyReport, is_dry_run: bool) -> String {
 
 /// `tidegate config history`.
 pub fn render_config_history(history: &ConfigHistory, width: Width) -> String {
-    let mut table = Table::new(&["", ">REVISION", "ID", "APPLIED", "NODE", "DIGEST", "~CHANGES"]);
+    let mut table =
+        Table::new(&["", ">REVISION", "ID", "APPLIED", "NODE", "AUTHOR", "DIGEST", "~CHANGES"]);
     for revision in &history.revisions {
         let is_running = history.status.revision_id.as_ref() == Some(&revision.id);
         let rollback = revision.restores.map(|number| format!("rollback to {number}: "));
         let minority = if revision.majority { "" } else { " (forced without a majority)" };
+        let message = revision.message.as_ref().map(|message| format!("\"{message}\" "));
+        let changes = [message, rollback].into_iter().flatten().collect::<String>();
         table.rows.push(vec![
             if is_running { "*" } else { "" }.to_owned(),
             revision.revision.to_string(),
             short_digest(&revision.id).to_owned(),
             revision.created_at.clone(),
             revision.node.clone(),
+            match (&revision.token, revision.client) {
+                (Some(token), Some(client)) => format!("{token} ({client})"),
+                (_, Some(client)) => client.to_string(),
+                (_, None) => "-".to_owned(),
+            },
             short_digest(&revision.digest).to_owned(),
-            format!("{}{}{minority}", rollback.unwrap_or_default(), revision.summary),
+            format!("{changes}{}{minority}", revision.summary),
         ]);
     }
     let table =
@@ -77,18 +91,27 @@ pub fn render_config_history(history: &ConfigHistory, width: Width) -> String {
     format!("{table}running rules: {}\n{voters}", history.status)
 }
 
-/// Describes each changed setting and file.
-fn list_changes(report: &ApplyReport) -> Vec<String> {
-    let mut lines: Vec<_> =
-        report.changes.iter().take(MAX_DIFFERENCES).flat_map(describe).collect();
-    if report.changes.len() > MAX_DIFFERENCES {
-        lines.push(format!("and {} more differences", report.changes.len() - MAX_DIFFERENCES));
+/// `tidegate config diff`.
+pub fn render_config_diff(diff: &ConfigDiff) -> String {
+    let mut lines = list_changes(&diff.changes, &diff.files);
+    lines.extend(summarize_sites(&diff.sites));
+    if lines.is_empty() {
+        lines.push(format!("revisions {} and {} have the same settings", diff.from, diff.to));
     }
-    for file in report.files.iter().take(MAX_DIFFERENCES) {
+    lines.iter().map(|line| truncate(line, usize::MAX) + "\n").collect()
+}
+
+/// Describes each changed setting and file.
+fn list_changes(changes: &[Difference], files: &[FileDifference]) -> Vec<String> {
+    let mut lines: Vec<_> = changes.iter().take(MAX_DIFFERENCES).flat_map(describe).collect();
+    if changes.len() > MAX_DIFFERENCES {
+        lines.push(format!("and {} more differences", changes.len() - MAX_DIFFERENCES));
+    }
+    for file in files.iter().take(MAX_DIFFERENCES) {
         lines.push(format!("{} {}: {}", symbol(&file.change), file.path, file.summary));
     }
-    if report.files.len() > MAX_DIFFERENCES {
-        lines.push(format!("and {} more files", report.files.len() - MAX_DIFFERENCES));
+    if files.len() > MAX_DIFFERENCES {
+        lines.push(format!("and {} more files", files.len() - MAX_DIFFERENCES));
     }
     lines
 }
@@ -116,10 +139,10 @@ fn summarize_changes(report: &ApplyReport) -> Vec<String> {
 }
 
 /// Names the sites and their files, in one line for each kind of change.
-fn summarize_sites(report: &ApplyReport) -> Vec<String> {
+fn summarize_sites(sites: &[SiteChange]) -> Vec<String> {
     let mut lines = Vec::new();
     for change in ["added", "changed", "removed"] {
-        let sites = report.sites.iter().filter(|site| site.change == change);
+        let sites = sites.iter().filter(|site| site.change == change);
         let labels = Vec::from_iter(sites.map(|site| site.label()));
         lines.extend(summary_line("site", change, labels.iter().map(String::as_str).collect()));
     }
@@ -191,7 +214,7 @@ fn label(result: NodeResult) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::shared_config::{ApplyTimings, FileDifference};
+    use crate::api::shared_config::ApplyTimings;
 
     fn difference(change: &str, rule: Option<&str>, path: Option<&str>) -> Difference {
         Difference {

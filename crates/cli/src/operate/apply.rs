@@ -1,15 +1,20 @@
-//! `tidegate apply`, `tidegate config rollback` and `tidegate config history`.
+//! `tidegate apply`, and the `rollback`, `history` and `diff` commands of `tidegate config`.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::Args;
-use tidegate_admin::operations::{ApplyConfig, GetConfigHistory, RollBackConfig};
+use tidegate_admin::api::shared_config::revision_message;
+use tidegate_admin::operations::{ApplyConfig, GetConfigDiff, GetConfigHistory, RollBackConfig};
 use tidegate_admin::tables;
 use tidegate_config::bundle::{Bundle, EXPORT_MANIFEST};
 use tidegate_config::display_name;
 
 use crate::admin_api::{Format, ViewArgs, admin_client, print_view, with_query};
 use crate::console::{CliError, block_on, failed, print, print_note};
+
+/// The node loads two bundles, and may have to fetch them first.
+const DIFF_TIMEOUT: Duration = Duration::from_secs(100);
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ApplyArgs {
@@ -49,7 +54,22 @@ pub(crate) struct RollbackArgs {
 }
 
 #[derive(Args, Clone, Debug)]
+pub(crate) struct DiffArgs {
+    /// Take the old values from this revision
+    #[arg(value_name = "FROM")]
+    from: u64,
+    /// Take the new values from this revision [default: the current revision]
+    #[arg(value_name = "TO")]
+    to: Option<u64>,
+    #[command(flatten)]
+    view: ViewArgs,
+}
+
+#[derive(Args, Clone, Debug)]
 struct ChangeArgs {
+    /// Store this text with the revision, for `config history`. It is truncated to 500 bytes
+    #[arg(short, long, value_name = "TEXT")]
+    message: Option<String>,
     /// Show the differences and each node's verdict, and change nothing
     #[arg(long)]
     dry_run: bool,
@@ -101,6 +121,15 @@ pub(crate) fn history(args: &ViewArgs) -> Result<(), CliError> {
     print_view(args, GetConfigHistory::PATH, tables::render_config_history)
 }
 
+/// Runs `tidegate config diff`.
+pub(crate) fn diff(args: &DiffArgs) -> Result<(), CliError> {
+    let (from, to) = (args.from.to_string(), args.to.map(|number| number.to_string()));
+    let path = with_query(GetConfigDiff::PATH, &[("from", Some(&*from)), ("to", to.as_deref())]);
+    let client = admin_client(&args.view.node)?.with_timeout(DIFF_TIMEOUT);
+    let (json, diff) = block_on(client.get_json(&path))?.map_err(failed)?;
+    print(&if args.view.format == Format::Json { json } else { tables::render_config_diff(&diff) })
+}
+
 /// Sends a change, prints its report, and fails unless it succeeded.
 fn change(
     path: &str,
@@ -109,7 +138,9 @@ fn change(
     args: &ChangeArgs,
 ) -> Result<(), CliError> {
     let expect = args.expect.map(|number| number.to_string());
+    let message = args.message.as_deref().and_then(revision_message);
     let options = [
+        ("message", message.as_deref()),
         ("expect", expect.as_deref()),
         ("dry_run", args.dry_run.then_some("true")),
         ("allow_missing", args.allow_missing.then_some("true")),

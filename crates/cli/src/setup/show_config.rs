@@ -24,8 +24,10 @@ pub(crate) enum ConfigCommand {
     Show(ShowArgs),
     /// Print a JSON Schema of the configuration file, for completion and validation in editors
     Schema,
-    /// List the recent revisions of the shared configuration
+    /// List the revisions of the shared configuration, with their authors and messages
     History(ViewArgs),
+    /// Compare two revisions of the shared configuration, with secrets masked
+    Diff(apply::DiffArgs),
     /// Restore an earlier revision of the shared configuration on every node, as a new revision
     Rollback(RollbackArgs),
     /// Write the current revision and its files to a directory for `tidegate apply`. Run it on a
@@ -67,6 +69,7 @@ pub(crate) fn run(command: &ConfigCommand) -> Result<(), CliError> {
     let args = match command {
         ConfigCommand::Show(args) => args,
         ConfigCommand::History(args) => return apply::history(args),
+        ConfigCommand::Diff(args) => return apply::diff(args),
         ConfigCommand::Rollback(args) => return apply::rollback(args),
         ConfigCommand::Export(args) => return export_config::run(args),
         ConfigCommand::Schema => {

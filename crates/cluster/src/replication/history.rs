@@ -1,13 +1,19 @@
 //! Revision records, their order, and the chain of recent revisions.
 
 use std::fmt;
+use std::net::IpAddr;
 
 use aws_lc_rs::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use tidegate_base::common::{NodeId, hex};
 
 /// Maximum number of revisions in a history.
-pub const MAX_REVISIONS: usize = 16;
+pub const MAX_REVISIONS: usize = 200;
+/// The number of revisions in a proposal or a decision. Each node adds the older revisions that it
+/// knows, so the cost of a change does not grow with the history.
+pub const RECENT_REVISIONS: usize = 16;
+/// Maximum size of the texts in the older revisions, so that a history always fits in a message.
+const MAX_OLDER_TEXT_BYTES: usize = 256 << 10;
 
 /// A random identifier that distinguishes revisions with the same number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
@@ -49,7 +55,7 @@ impl TryFrom<String> for Digest {
 pub(super) type RevisionRank = (u64, bool, u64, RevisionId);
 
 /// The record of one revision. The field names are a wire and file format.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Eq, Serialize, Deserialize)]
 pub struct Revision {
     /// One more than the parent's number. The first revision is 1.
     pub number: u64,
@@ -73,6 +79,28 @@ pub struct Revision {
     /// A description of the changes, without secrets.
     #[serde(default)]
     pub summary: String,
+    /// Missing if the record has passed through a version that does not know this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub author: Option<Author>,
+}
+
+/// The admin client that has requested a revision. The field names are a wire and file format.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Author {
+    /// The client's address.
+    pub client: Option<IpAddr>,
+    /// The name of the client's token, if that token is from the credential store.
+    pub token: Option<String>,
+    /// The client's description of the change.
+    pub message: Option<String>,
+}
+
+/// Two copies of a revision are equal even if only one has kept its `author`.
+impl PartialEq for Revision {
+    fn eq(&self, other: &Revision) -> bool {
+        (self.rank(), self.parent, &self.digest) == (other.rank(), other.parent, &other.digest)
+    }
 }
 
 impl Revision {
@@ -84,6 +112,11 @@ impl Revision {
 
     pub(super) fn rank(&self) -> RevisionRank {
         (self.number, self.has_majority, self.created_ms, self.id)
+    }
+
+    fn text_bytes(&self) -> usize {
+        let texts = self.author.iter().flat_map(|author| [&author.token, &author.message]);
+        texts.flatten().chain([&self.summary, &self.coordinator_name]).map(String::len).sum()
     }
 }
 
@@ -99,7 +132,8 @@ impl fmt::Display for Revision {
 pub struct History(Vec<Revision>);
 
 impl History {
-    /// The history in which `revision` follows `previous`. Sets the revision's number and parent.
+    /// The recent history in which `revision` follows `previous`. Sets the revision's number and
+    /// parent.
     pub fn extend(previous: Option<&History>, revision: Revision) -> History {
         let Some(previous) = previous else {
             let first = Revision { number: 1, parent: None, ..revision };
@@ -109,7 +143,40 @@ impl History {
         let number = parent.number.saturating_add(1);
         let head = Revision { number, parent: Some(parent.id), ..revision };
         let ancestors = previous.0.iter().cloned();
-        History(std::iter::once(head).chain(ancestors).take(MAX_REVISIONS).collect())
+        History(std::iter::once(head).chain(ancestors).take(RECENT_REVISIONS).collect())
+    }
+
+    /// Adds the ancestors and the authors that only `other` has. Returns whether there were any.
+    pub fn complete(&mut self, other: &History) -> bool {
+        let mut has_changed = false;
+        for revision in self.0.iter_mut().filter(|revision| revision.author.is_none()) {
+            revision.author = other.find(revision.id).and_then(|known| known.author.clone());
+            has_changed |= revision.author.is_some();
+        }
+        let mut text_bytes: usize = self.older().iter().map(Revision::text_bytes).sum();
+        while self.0.len() < MAX_REVISIONS
+            && let Some(oldest) = self.0.last()
+            && let Some(parent) = oldest.parent.and_then(|id| other.find(id))
+            && parent.number.checked_add(1) == Some(oldest.number)
+        {
+            text_bytes += parent.text_bytes();
+            if text_bytes > MAX_OLDER_TEXT_BYTES {
+                break;
+            }
+            self.0.push(parent.clone());
+            has_changed = true;
+        }
+        has_changed
+    }
+
+    /// The history without its [older](History::older) revisions.
+    pub fn recent(&self) -> History {
+        History(self.0.iter().take(RECENT_REVISIONS).cloned().collect())
+    }
+
+    /// The revisions that follow the [`RECENT_REVISIONS`] newest ones.
+    pub fn older(&self) -> &[Revision] {
+        self.0.get(RECENT_REVISIONS..).unwrap_or_default()
     }
 
     /// The history whose head has the higher rank.
@@ -136,6 +203,10 @@ impl History {
     /// `revision` lost a race. A revision that is too old to compare is assumed to be an ancestor.
     pub fn excludes(&self, revision: &Revision) -> bool {
         self.0.iter().any(|own| own.number == revision.number && own.id != revision.id)
+    }
+
+    fn find(&self, id: RevisionId) -> Option<&Revision> {
+        self.0.iter().find(|revision| revision.id == id)
     }
 }
 
@@ -173,8 +244,52 @@ pub(super) mod tests {
             has_majority: true,
             restores: None,
             summary: String::new(),
+            author: Some(Author { message: Some(format!("change {id}")), ..Author::default() }),
         };
         History::extend(previous, revision)
+    }
+
+    /// The history of a node that has committed `count` revisions, whose IDs are their numbers.
+    pub(in crate::replication) fn committed(count: u64) -> History {
+        (2..=count).fold(extend(None, 1), |previous, id| {
+            let mut history = extend(Some(&previous), id);
+            history.complete(&previous);
+            history
+        })
+    }
+
+    #[test]
+    fn node_keeps_200_revisions_and_proposes_16() {
+        let history = committed(250);
+        let numbers = history.revisions().iter().map(|revision| revision.number);
+        assert!(numbers.eq((51..=250).rev()));
+        let json = serde_json::to_string(&history).unwrap();
+        assert_eq!(serde_json::from_str::<History>(&json).unwrap(), history);
+        assert_eq!(extend(Some(&history), 251).revisions().len(), 16);
+        let decision = super::super::quorum::Decision::after(None, 1, Vec::new(), Some(&history));
+        assert_eq!(decision.history.unwrap().revisions().len(), 16);
+    }
+
+    #[test]
+    fn history_that_lost_its_authors_is_equal_and_regains_them() {
+        let known = committed(30);
+        let mut relayed = known.recent();
+        relayed.0.iter_mut().for_each(|revision| revision.author = None);
+        assert_eq!(relayed, known.recent());
+        assert!(relayed.complete(&known) && !relayed.complete(&known));
+        assert_eq!(format!("{relayed:?}"), format!("{known:?}"));
+    }
+
+    #[test]
+    fn completion_ignores_another_branch_and_limits_its_texts() {
+        let mut other_cluster = extend(None, 1000);
+        assert!(!other_cluster.complete(&committed(30)));
+        let mut verbose = committed(200);
+        verbose.0.iter_mut().for_each(|revision| revision.summary = "\"".repeat(10_000));
+        let mut history = verbose.recent();
+        history.complete(&verbose);
+        assert_eq!(history.older().len(), 26);
+        assert!(serde_json::to_vec(&history).unwrap().len() < 1 << 20);
     }
 
     #[test]

@@ -30,6 +30,8 @@ pub enum Request {
     Status,
     /// Returns [`Response::History`].
     History,
+    /// Returns [`Response::History`] without a payload.
+    Records,
     /// Returns the stored payload with this digest.
     Fetch(Digest),
     /// Reserves the replica for the head of this proposed history.

@@ -23,7 +23,7 @@ mod store;
 mod stored_acceptor;
 
 pub use coordinator::{Coordinator, Failure, Mode, Phase, Progress, Step};
-pub use history::{Digest, History, MAX_REVISIONS, Revision, RevisionId};
+pub use history::{Author, Digest, History, MAX_REVISIONS, RECENT_REVISIONS, Revision, RevisionId};
 pub use message::{Objection, PeerStatus, Request, Response};
 pub use replica::{LEASE, Replica};
 pub use store::{Store, StoreError};

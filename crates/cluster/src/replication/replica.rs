@@ -218,6 +218,13 @@ impl<P> Replica<P> {
         discarded
     }
 
+    /// Adds the older revisions and the authors in `other` to the committed history.
+    pub fn complete(&mut self, other: &History) {
+        if let Some(committed) = &mut self.committed {
+            committed.complete(other);
+        }
+    }
+
     /// Extends the lease of the uncommitted revision `id`, and returns that revision. Fails if this
     /// node is not reserved for it.
     fn renew(&mut self, now: Instant, id: RevisionId) -> Result<&mut Pending<P>, Objection> {

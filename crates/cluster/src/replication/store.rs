@@ -9,6 +9,7 @@
 //! A payload is synced before the history that names it, and both are replaced atomically, so a
 //! crash leaves the old or the new revision. Files have mode 0600 and directories 0700.
 
+use std::collections::HashSet;
 use std::fs::{self, DirBuilder};
 use std::io::{self, Read as _};
 use std::os::unix::fs::DirBuilderExt as _;
@@ -19,15 +20,17 @@ use serde::{Deserialize, Serialize};
 use tidegate_base::common::file::open;
 use tidegate_base::common::whole_file::{self, Access};
 
-use super::history::{Digest, History};
+use super::history::{Digest, History, RECENT_REVISIONS};
 use super::message::MAX_PAYLOAD_BYTES;
 
 const HISTORY_FILE: &str = "history.json";
 const PAYLOADS_DIR: &str = "payloads";
 const TEMP_FILE: &str = "write.new";
 const PROBE_FILE: &str = "probe";
-/// Several times the size of a full history.
+/// Several times the size of the recent records.
 const PROBE_BYTES: usize = 64 << 10;
+/// Older revisions keep their payloads until these reach this size.
+const MAX_OLDER_PAYLOAD_BYTES: u64 = 128 << 20;
 /// The format version. Files with a higher version are rejected.
 const FORMAT_VERSION: u32 = 1;
 
@@ -133,7 +136,9 @@ impl Store {
         self.save_payload(payload)?;
         // The payload of a rollback is already stored, so saving it proves nothing.
         let probe = self.dir.join(PROBE_FILE);
-        self.write(&probe, &vec![0; PROBE_BYTES])?;
+        let history_bytes = fs::metadata(self.dir.join(HISTORY_FILE)).map_or(0, |file| file.len());
+        let history_bytes = (history_bytes as usize).min(MAX_PAYLOAD_BYTES);
+        self.write(&probe, &vec![0; PROBE_BYTES + history_bytes])?;
         fs::remove_file(probe)
     }
 
@@ -143,8 +148,39 @@ impl Store {
     /// A file cannot be written. The previous history stays intact.
     pub fn save(&self, history: &History, payload: &[u8]) -> io::Result<()> {
         self.save_payload(payload)?;
+        self.save_records(history)
+    }
+
+    /// Like [`Store::save`], for a history whose head is already stored.
+    ///
+    /// # Errors
+    /// The file cannot be written. The previous history stays intact.
+    pub fn save_records(&self, history: &History) -> io::Result<()> {
         let file = HistoryFile { version: FORMAT_VERSION, revisions: history };
         self.write(&self.dir.join(HISTORY_FILE), &serde_json::to_vec_pretty(&file)?)
+    }
+
+    /// The payloads to keep for the older revisions of `history`, newest first. Missing payloads
+    /// are included as long as there is room.
+    pub fn older_payloads(&self, history: &History) -> Vec<Digest> {
+        let (mut digests, mut total_bytes) = (older_digests(history), 0);
+        digests.retain(|digest| {
+            let has_room = total_bytes < MAX_OLDER_PAYLOAD_BYTES;
+            total_bytes += fs::metadata(self.payload_path(digest)).map_or(0, |file| file.len());
+            has_room
+        });
+        digests
+    }
+
+    /// The files in `dir` that only the older revisions of the stored history need.
+    pub fn older_files_in(&self, dir: &Path) -> Vec<PathBuf> {
+        if dir != self.dir.join(PAYLOADS_DIR) {
+            return Vec::new();
+        }
+        let bytes = read_file(&self.dir.join(HISTORY_FILE));
+        let history = bytes.and_then(|bytes| Store::parse_history(&bytes));
+        let digests = history.as_ref().map(older_digests).unwrap_or_default();
+        digests.iter().map(|digest| self.payload_path(digest)).collect()
     }
 
     /// Deletes all payloads except those in `keep`. A failure only wastes space, and is ignored.
@@ -165,6 +201,14 @@ impl Store {
     }
 }
 
+/// The distinct payloads of the older revisions that no recent revision shares, newest first.
+fn older_digests(history: &History) -> Vec<Digest> {
+    let recent = history.revisions().iter().take(RECENT_REVISIONS);
+    let mut seen: HashSet<_> = recent.map(|revision| &revision.digest).collect();
+    let older = history.older().iter().map(|revision| &revision.digest);
+    older.filter(|digest| seen.insert(*digest)).cloned().collect()
+}
+
 /// Replaces the file at `path` atomically and durably, and creates its directory if necessary.
 pub(super) fn write_file(temp_path: &Path, path: &Path, bytes: &[u8]) -> io::Result<()> {
     let parent = path.parent().ok_or(io::ErrorKind::InvalidInput)?;
@@ -182,7 +226,7 @@ pub(super) fn read_file(path: &Path) -> io::Result<Vec<u8>> {
 mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 
-    use super::super::history::tests::extend;
+    use super::super::history::tests::{committed, extend};
     use super::*;
 
     #[test]
@@ -203,6 +247,21 @@ mod tests {
         store.prune(&[second.head().digest.clone()]);
         assert!(!store.has_payload(&first.head().digest));
         assert!(store.has_payload(&second.head().digest));
+    }
+
+    #[test]
+    fn older_payloads_are_kept_up_to_their_size_limit() {
+        let dir = tempfile::tempdir().unwrap();
+        let (store, history) = (Store::new(dir.path().to_owned()), committed(40));
+        store.save(&history, &40u64.to_be_bytes()).unwrap();
+        assert_eq!(store.older_payloads(&history).len(), 24);
+        for revision in history.older() {
+            // The files are sparse.
+            let file = fs::File::create(store.payload_path(&revision.digest)).unwrap();
+            file.set_len(16 << 20).unwrap();
+        }
+        let newest = history.older()[..8].iter().map(|revision| revision.digest.clone());
+        assert_eq!(store.older_payloads(&history), Vec::from_iter(newest));
     }
 
     #[test]

@@ -193,9 +193,12 @@ serve! {
     GetConfigHistory => |api, ()| {
         Ok(api.shared_config.as_deref().ok_or_else(not_enabled)?.config_history())
     };
-    ApplyConfig, RollBackConfig => |api, (change, options)| {
+    GetConfigDiff => |api, query| {
+        api.replicator.clone().ok_or_else(not_enabled)?.diff_revisions(query).await
+    };
+    ApplyConfig, RollBackConfig => |api, (change, options, message)| {
         let replicator = api.replicator.clone().ok_or_else(not_enabled)?;
-        replicator.change_shared_config(change, options).await
+        replicator.change_shared_config(change, options, message).await
     };
     Ban, Unban, DrainBackend, UndrainBackend, AddBackend, RemoveBackend, SetBackendWeight,
     ForgetNode, RenewCertificate, DeleteCertificate => |api, command| {

@@ -9,6 +9,7 @@ use tidegate_config::node_template::{SavedFile, SavedSettings};
 
 use super::archive::Writer;
 use super::manifest::{FILES_DIR, SETTINGS, STATE_DIR};
+use crate::shared_config::revision_store;
 use crate::storage::registry::{self, Backup, Entry, Item};
 
 /// Adds the running settings, and the referenced files in the configuration's directory.
@@ -83,7 +84,11 @@ fn add_tree(archive: &mut Writer, state_dir: &Path, path: &Path) -> io::Result<(
     let location = state_dir.join(path);
     let error = if location.is_dir() {
         match sorted_names(&location) {
-            Ok(names) => {
+            Ok(mut names) => {
+                // A backup must not grow with the history. The records have been copied by now, so
+                // a concurrent rollback cannot make their newest revision one of these files.
+                let older = revision_store(state_dir).older_files_in(&location);
+                names.retain(|name| !older.contains(&location.join(name)));
                 let mut children = names.iter().map(|name| path.join(name));
                 return children.try_for_each(|child| add_tree(archive, state_dir, &child));
             }

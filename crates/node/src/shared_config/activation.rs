@@ -9,7 +9,7 @@ use tidegate_admin::problems::LIST_ERRORS_HINT;
 use tidegate_base::common::events::EventKind;
 use tidegate_base::common::text::first_fault;
 use tidegate_cluster::replication::quorum::Decision;
-use tidegate_cluster::replication::{History, Objection, Revision, Store};
+use tidegate_cluster::replication::{History, Objection, RECENT_REVISIONS, Revision, Store};
 use tidegate_config::Plan;
 use tidegate_config::bundle::{Bundle, Extraction};
 use tidegate_proxy::Workers;
@@ -121,12 +121,17 @@ impl Replicator {
     pub(super) async fn commit(
         &self,
         _: &ChangeGuard<'_>,
-        history: History,
+        mut history: History,
         payload: Bytes,
     ) -> Result<(), String> {
         if !self.shared.replica.lock().is_behind(history.head()) {
             return Ok(());
         }
+        let previous = self.shared.replica.lock().history().cloned();
+        if let Some(previous) = &previous {
+            history.complete(previous);
+        }
+        let has_skipped = history.parent() != previous.as_ref().map(History::head);
         let (stored, bytes, head) = (history.clone(), payload.clone(), history.head().clone());
         let result = self.write_store(move |store| store.save(&stored, &bytes)).await;
         *self.shared.store_error.lock() = result.clone().err();
@@ -134,6 +139,8 @@ impl Replicator {
         self.shared.needs_cleanup.store(true, Relaxed);
         *self.shared.committed_payload.lock() = payload;
         let discarded = self.shared.replica.lock().adopt(history);
+        self.shared.may_lack_revisions.fetch_or(has_skipped, Relaxed);
+        self.shared.committed.notify_one();
         tracing::info!(target: LOG_TARGET, revision = head.number, id = %head.id, "revision stored");
         for loser in discarded {
             self.shared.counters.conflicts.fetch_add(1, Relaxed);
@@ -274,12 +281,13 @@ impl Replicator {
     /// Deletes the payloads and extracted files that are no longer needed. Does nothing during a
     /// change, when a rollback or an upgrade may need the files of two revisions.
     pub(super) async fn clean_up(&self, _: &ChangeGuard<'_>) {
-        let digests: Vec<_> = {
+        let history = self.shared.replica.lock().history().cloned();
+        let mut digests: Vec<_> = {
             let replica = self.shared.replica.lock();
             if replica.pending().is_some() {
                 return;
             }
-            let revisions = replica.history().into_iter().flat_map(History::revisions);
+            let revisions = history.iter().flat_map(History::revisions).take(RECENT_REVISIONS);
             let acceptor = self.shared.acceptor.current();
             let accepted = acceptor.accepted.as_ref().map(|vote| &vote.value);
             let upcoming = acceptor.decision.iter().chain(accepted).filter_map(Decision::head);
@@ -296,6 +304,7 @@ impl Replicator {
         *self.shared.probation.lock() = None;
         let (store, files) = (self.shared.store.clone(), self.shared.files.clone());
         let pruning = tokio::task::spawn_blocking(move || {
+            digests.extend(history.iter().flat_map(|history| store.older_payloads(history)));
             store.prune(&digests);
             files.prune(rules.as_deref());
         });

@@ -14,8 +14,8 @@ use tidegate_base::common::time;
 use tidegate_cluster::MemberView;
 use tidegate_cluster::replication::quorum::Survey;
 use tidegate_cluster::replication::{
-    Coordinator, Digest, Failure, History, Mode, Objection, Phase, Progress, Request, Response,
-    Revision, RevisionId, Step,
+    Author, Coordinator, Digest, Failure, History, Mode, Objection, Phase, Progress, Request,
+    Response, Revision, RevisionId, Step,
 };
 use tidegate_config::bundle::{Bundle, Extraction, KeptFiles};
 
@@ -25,6 +25,7 @@ use super::proposer::{Poll, Proposal};
 use super::removal::check_removals;
 use super::report::{self, Differences, Recorder};
 use super::restored_access::check_access;
+use super::revision_diff::find_revision;
 use crate::change::user_names::check_user_names;
 use crate::services::readiness::FirstChange;
 
@@ -45,6 +46,7 @@ impl Replicator {
         &self,
         change: ConfigChange,
         options: ChangeOptions,
+        message: Option<String>,
     ) -> Result<ApplyReport, CommandError> {
         let conflict = |message: &str| CommandError::Conflict(message.to_owned());
         let unavailable =
@@ -130,6 +132,8 @@ impl Replicator {
         let is_confirmed = self.shared.replica.lock().is_confirmed();
         let has_majority =
             is_confirmed && Coordinator::has_majority(&reachability) && survey.has_quorum();
+        let (client, token) =
+            caller::current().map(|caller| (caller.address, caller.token)).unzip();
         // `History::extend` fills in the number and the parent.
         let revision = Revision {
             number: 0,
@@ -142,6 +146,7 @@ impl Replicator {
             has_majority,
             restores,
             summary: changes.summarize(&files.differences),
+            author: Some(Author { client, token: token.flatten(), message }),
         };
         let proposal = History::extend(history.as_ref(), revision);
         let revision = proposal.head().clone();
@@ -266,13 +271,16 @@ impl Replicator {
                  `--force` if they are gone for good"
             )));
         }
-        let history = History::newest(replica.history(), decided.as_ref());
-        let current = history.map_or(0, |history| history.head().number);
+        let mut history = History::newest(replica.history(), decided.as_ref()).cloned();
+        if let (Some(history), Some(committed)) = (&mut history, replica.history()) {
+            history.complete(committed);
+        }
+        let current = history.as_ref().map_or(0, |history| history.head().number);
         match options.expect {
             Some(expected) if expected != current => Err(CommandError::Conflict(format!(
                 "the current revision is {current}, not {expected}; see `tidegate config history`"
             ))),
-            _ => Ok(history.cloned()),
+            _ => Ok(history),
         }
     }
 
@@ -340,13 +348,15 @@ impl Replicator {
         self: Arc<Self>,
         change: ConfigChange,
         options: ChangeOptions,
+        message: Option<String>,
     ) -> Result<ApplyReport, CommandError> {
         // This change must not restore an override that the previous change has ended.
         Box::pin(self.obsolete_overrides.end_obsolete_overrides()).await;
         let client = caller::current();
         // A separate task finishes the change even if the client disconnects.
         let task = tokio::spawn(async move {
-            let result = caller::scope(client, Box::pin(self.change(change, options))).await;
+            let result =
+                caller::scope(client, Box::pin(self.change(change, options, message))).await;
             let counters = &self.shared.counters;
             match result.as_ref().map(|report| report.outcome) {
                 _ if options.dry_run => {}
@@ -407,10 +417,5 @@ fn rollback_target(
         let no_parent = || CommandError::NotFound("there is no earlier revision".to_owned());
         return history.and_then(History::parent).ok_or_else(no_parent);
     };
-    let mut revisions = history.into_iter().flat_map(History::revisions);
-    revisions.find(|revision| revision.number == number).ok_or_else(|| {
-        CommandError::NotFound(format!(
-            "there is no revision {number}; see `tidegate config history`"
-        ))
-    })
+    find_revision(history, number)
 }

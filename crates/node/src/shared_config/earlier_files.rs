@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidegate_admin::humanize;
-use tidegate_cluster::replication::{Digest, History, Revision};
+use tidegate_cluster::replication::{Digest, History, RECENT_REVISIONS, Revision};
 use tidegate_config::bundle::{Bundle, KeptFiles, Rollback};
 use tokio::time::timeout;
 
@@ -79,7 +79,8 @@ impl Replicator {
         let mut changes =
             run_blocking(move || Ok(FileChanges::new(&staged.base, &staged.plan, &marks))).await?;
         let Some(history) = history else { return Ok(changes) };
-        let mut revisions = Vec::from_iter(history.revisions());
+        let mut revisions = Vec::from_iter(history.revisions().iter().take(RECENT_REVISIONS));
+        revisions.extend(history.older().iter().filter(|older| Some(older.number) == restores));
         revisions.sort_by_key(|revision| (Some(revision.number) == restores, revision.number));
         let (mut seen, mut searched_bytes) = (HashSet::from([history.head().digest.as_str()]), 0);
         while let Some(revision) = revisions.pop()

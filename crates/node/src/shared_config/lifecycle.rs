@@ -8,7 +8,7 @@ use tidegate_config::Plan;
 
 use super::activation::Replicator;
 use super::state::SharedConfig;
-use super::{sync, voters};
+use super::{older_revisions, sync, voters};
 use crate::lifecycle::upgrade::{CHANGE_IN_PROGRESS, Prepared};
 use crate::peers::exchange;
 use crate::services::{Drain, Hook, LoadedState, Service, Startup, Upgrade, UpgradeCheck, done};
@@ -38,6 +38,7 @@ impl Service for Arc<SharedConfigService> {
         {
             tasks.spawn("shared configuration", sync::run(Arc::downgrade(replicator)));
             exchange::spawn(tasks, &replicator.node, replicator);
+            tasks.spawn("older revisions", older_revisions::run(Arc::downgrade(replicator)));
             tasks.spawn("voters", voters::run(Arc::downgrade(replicator)));
         }
         done()

@@ -73,10 +73,11 @@ impl Replicator {
                 }
                 return Ok((Response::Status(self.local_status()?), Bytes::from(payload)));
             }
+            Request::Records => {
+                return Ok((Response::History(self.committed_history()?), Bytes::new()));
+            }
             Request::History => {
-                let history = self.shared.replica.lock().history().cloned();
-                let history =
-                    history.ok_or_else(|| Objection::Conflict("has no revision".into()))?;
+                let history = self.committed_history()?;
                 let payload = self.stored_payload(history.head()).await;
                 return Ok((Response::History(history), payload.map_err(Objection::Unavailable)?));
             }
@@ -115,6 +116,11 @@ impl Replicator {
             Request::Abort(id) => self.roll_back(id).await?,
         }
         Ok(done(Vec::new()))
+    }
+
+    fn committed_history(&self) -> Result<History, Objection> {
+        let history = self.shared.replica.lock().history().cloned();
+        history.ok_or_else(|| Objection::Conflict("has no revision".into()))
     }
 
     /// Checks a bundle and its new ports, and returns the warnings. With a `proposal`, also reserves

@@ -74,6 +74,10 @@ pub(crate) struct SharedConfig {
     pub(super) apply_lock: tokio::sync::Mutex<()>,
     /// Wakes the synchronization task.
     pub(super) wake: Arc<Notify>,
+    /// Wakes the task that copies older revisions.
+    pub(super) committed: Arc<Notify>,
+    /// Whether peers may have older revisions that this node lacks.
+    pub(super) may_lack_revisions: AtomicBool,
     /// Whether `state_dir` may contain files that are no longer needed.
     pub(super) needs_cleanup: AtomicBool,
     pub(super) counters: Counters,
@@ -180,6 +184,8 @@ impl SharedConfig {
             unsupported: Mutex::default(),
             apply_lock: tokio::sync::Mutex::default(),
             wake: Arc::default(),
+            committed: Arc::default(),
+            may_lack_revisions: AtomicBool::new(true),
             needs_cleanup: AtomicBool::new(true),
             counters: Counters::default(),
         }))

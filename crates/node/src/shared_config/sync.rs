@@ -278,10 +278,10 @@ impl Replicator {
         result.inspect_err(|error| *self.shared.unstored.lock() = Some((head, error.clone())))
     }
 
-    /// Fetches one earlier bundle that this node lacks from a random peer, so that rollbacks keep
+    /// Fetches one recent bundle that this node lacks from a random peer, so that rollbacks keep
     /// working after all nodes have been replaced. Returns whether a bundle was missing.
     async fn backfill(&self) -> bool {
-        let history = self.shared.replica.lock().history().cloned();
+        let history = self.shared.replica.lock().history().map(History::recent);
         let revisions = history.iter().flat_map(History::revisions);
         let missing: Vec<_> =
             revisions.filter(|r| !self.shared.store.has_payload(&r.digest)).collect();

@@ -89,6 +89,9 @@ impl SharedConfig {
             majority: revision.has_majority,
             restores: revision.restores,
             summary: revision.summary.clone(),
+            token: revision.author.as_ref().and_then(|author| author.token.clone()),
+            client: revision.author.as_ref().and_then(|author| author.client),
+            message: revision.author.as_ref().and_then(|author| author.message.clone()),
         };
         let revisions = history.iter().flat_map(History::revisions).map(describe).collect();
         ConfigHistory { status: self.status(), revisions }

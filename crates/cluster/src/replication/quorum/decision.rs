@@ -55,7 +55,7 @@ impl Decision {
     ) -> Decision {
         let history = History::newest(base.and_then(|base| base.history.as_ref()), history);
         let index = base.map_or(1, |base| base.index.saturating_add(1));
-        Decision { index, id, voters, history: history.cloned() }
+        Decision { index, id, voters, history: history.map(History::recent) }
     }
 
     /// The newest revision.

@@ -286,6 +286,7 @@ impl Simulation {
                     has_majority: Coordinator::has_majority(&results),
                     restores: None,
                     summary: String::new(),
+                    author: None,
                 };
                 let proposal = History::extend(replica.history(), revision);
                 change.coordinator = Some(Coordinator::new(proposal, results, change.mode));
