@@ -63,7 +63,7 @@ pub(crate) struct StateOwner {
     /// `None` without cluster keys.
     pub(crate) channel: Option<Arc<Channel>>,
     /// When and why a node was last kept out.
-    conflict: Mutex<Option<(Instant, String)>>,
+    conflict: Mutex<Option<Conflict>>,
 }
 
 /// The running process in a binary upgrade.
@@ -71,6 +71,14 @@ pub(crate) struct Predecessor {
     /// `None` for a standalone node.
     pub(crate) record: Option<OwnerRecord>,
     pub(crate) has_overrides: bool,
+}
+
+/// The reason that the node at `address` is not admitted.
+#[derive(Clone)]
+struct Conflict {
+    at: Instant,
+    address: SocketAddr,
+    message: String,
 }
 
 impl StateOwner {
@@ -199,7 +207,7 @@ impl StateOwner {
 
     /// Why this node does not gossip with a node that has the same keys and label.
     pub(crate) fn conflict(&self) -> Option<String> {
-        let (at, message) = self.conflict.lock().clone()?;
+        let Conflict { at, message, .. } = self.conflict.lock().clone()?;
         (time::now() < at + CONFLICT_TTL).then_some(message)
     }
 

@@ -28,7 +28,6 @@ const LOG_TARGET: &str = "tidegate::node::state_file";
 
 /// A restart must not restore a quota whose window has at least this length.
 const MIN_SAVED_WINDOW_MS: u64 = 3_600_000;
-const IN_USE: &str = "is used by another running node";
 /// A node that has just been stopped may hold its lock for another moment.
 const MAX_LOCK_RETRIES: u32 = 20;
 const LOCK_RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -61,7 +60,7 @@ pub(crate) async fn claim(
         }
         Err(cause) => {
             let reason = format!("the default state directory {} {cause}", dir.display());
-            let hides_state = cause != IN_USE && may_have_state(dir);
+            let hides_state = !matches!(cause, Unusable::InUse) && may_have_state(dir);
             run_without(plan, StateDirFailure { reason: reason.clone(), hides_state })?;
             tracing::warn!(
                 target: LOG_TARGET, reason,
@@ -138,18 +137,18 @@ async fn reserve(
     dir: &Path,
     inherited_lock: Option<File>,
     is_essential: bool,
-) -> Result<Option<Reservation>, String> {
+) -> Result<Option<Reservation>, Unusable> {
     let is_new = !dir.exists();
     match create_dir(dir) {
         Ok(()) => {}
         // A full disk must not keep the node from starting. Failed writes are reported and retried.
         Err(error) if is_disk_full(&error) => return Ok(None),
-        Err(error) => return Err(format!("cannot be created: {error}")),
+        Err(error) => return Err(Unusable::NotCreated(error)),
     }
     if !is_writable(dir) {
-        return Err("is not writable".to_owned());
+        return Err(Unusable::ReadOnly);
     }
-    let directory = File::open(dir).map_err(|error| format!("cannot be opened: {error}"))?;
+    let directory = File::open(dir).map_err(Unusable::NotOpened)?;
     // The volume that `$STATE_DIRECTORY` names may belong to root, and be writable for a group.
     let is_named_after_config = state_dir::from_environment().is_none();
     if is_named_after_config {
@@ -158,7 +157,7 @@ async fn reserve(
     let mut retries = 0;
     while !try_reserve(&directory, dir, inherited_lock.as_ref()) {
         if retries == MAX_LOCK_RETRIES {
-            return Err(IN_USE.to_owned());
+            return Err(Unusable::InUse);
         }
         retries += 1;
         sleep(LOCK_RETRY_DELAY).await;
@@ -170,6 +169,21 @@ async fn reserve(
         vanished_dir::record_use(dir, is_new && inherited_lock.is_none());
     }
     Ok(Some(Reservation { _directory: directory }))
+}
+
+/// The reason that a directory cannot be reserved. The message follows its path.
+#[derive(Debug, thiserror::Error)]
+enum Unusable {
+    #[error("cannot be created: {0}")]
+    NotCreated(std::io::Error),
+    #[error("cannot be opened: {0}")]
+    NotOpened(std::io::Error),
+    #[error("is not writable")]
+    ReadOnly,
+    #[error("belongs to another user (ID {0})")]
+    OtherOwner(u32),
+    #[error("is used by another running node")]
+    InUse,
 }
 
 /// Locks the open `directory` at `path`, and returns whether no other node is starting or running
@@ -186,10 +200,10 @@ fn try_reserve(directory: &File, path: &Path, inherited_lock: Option<&File>) -> 
 }
 
 /// Another user could plant state in the directory, and could not read the files that root writes.
-fn check_owner(dir: &Path) -> Result<(), String> {
-    let owner = fs::metadata(dir).map_err(|error| format!("cannot be opened: {error}"))?.uid();
+fn check_owner(dir: &Path) -> Result<(), Unusable> {
+    let owner = fs::metadata(dir).map_err(Unusable::NotOpened)?.uid();
     if owner != rustix::process::geteuid().as_raw() {
-        return Err(format!("belongs to another user (ID {owner})"));
+        return Err(Unusable::OtherOwner(owner));
     }
     Ok(())
 }

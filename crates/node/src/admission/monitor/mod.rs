@@ -20,7 +20,7 @@ use self::restores::{Introductions, consult_members};
 use super::evidence::Evidence;
 use super::ownership::LocalNode;
 use super::seed_check::SeedCheck;
-use super::{StateOwner, query};
+use super::{Conflict, StateOwner, query};
 use crate::peers::seeds::Seeds;
 use crate::services::readiness::SeedClient;
 use crate::services::{Hook, Service, Startup, done};
@@ -234,18 +234,18 @@ impl OwnerService {
     /// Releases the node `id` from the quarantine, and clears the reported conflict if it concerns
     /// that node's address.
     fn admit(&self, id: NodeId, address: SocketAddr) {
-        self.owner.conflict.lock().take_if(|(_, error)| error.starts_with(&subject(address)));
+        self.owner.conflict.lock().take_if(|conflict| conflict.address == address);
         self.owner.quarantine.admit(id);
     }
 
     /// Records why the node at `address` is not admitted. It is logged only if no other conflict is
     /// currently reported.
     fn report(&self, address: SocketAddr, problem: &str) {
-        let error = subject(address) + problem;
+        let error = format!("the node at {address} {problem}");
         if self.owner.conflict().is_none() {
             tracing::error!(target: LOG_TARGET, error, "not sharing state with a node");
         }
-        *self.owner.conflict.lock() = Some((time::now(), error));
+        *self.owner.conflict.lock() = Some(Conflict { at: time::now(), address, message: error });
     }
 
     /// Requests the evidence of the node `id`, with retries. Returns `None` if there are no cluster
@@ -268,9 +268,4 @@ impl OwnerService {
         query::request_evidence(&self.client.plan, self.owner.channel.as_deref()?, address, own)
             .await
     }
-}
-
-/// The start of a conflict message.
-fn subject(address: SocketAddr) -> String {
-    format!("the node at {address} ")
 }
