@@ -16,6 +16,7 @@
 
 pub mod admin;
 mod admission;
+mod availability;
 pub mod backup;
 mod barrier;
 mod change;

@@ -151,6 +151,11 @@ impl Coordinator {
         2 * members.iter().filter(|(_, result)| result.is_ok()).count() > members.len()
     }
 
+    /// The options of the change.
+    pub fn mode(&self) -> Mode {
+        self.mode
+    }
+
     /// The progress of each member.
     pub fn nodes(&self) -> &BTreeMap<NodeId, Progress> {
         &self.nodes

@@ -3,13 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tidegate_base::common::time;
 use tidegate_config::{ExportedSource, Plan};
 use tidegate_discovery::Watches;
 use tidegate_limits::LevelSink as _;
 use tidegate_net::socket_registry::SocketRegistry;
 use tidegate_proxy::upstream::Carryover;
-use tidegate_proxy::{QuicRouter, Workers};
+use tidegate_proxy::{QuicRouter, Snapshot, Workers};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
@@ -36,6 +37,16 @@ const CHECK_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long an old process with outdated rules still serves the requests that are in transit.
 const OUTDATED_GRACE: Duration = Duration::from_millis(500);
 
+/// Can reject a snapshot after its first health checks, before it is published.
+pub(crate) trait SnapshotGuard: Sync {
+    /// Returns the reason why `next` must not replace `previous`, if any.
+    fn check<'a>(
+        &'a self,
+        previous: &'a Snapshot,
+        next: &'a Snapshot,
+    ) -> BoxFuture<'a, Result<(), String>>;
+}
+
 /// Binds the listeners of a plan, builds its snapshot, and informs the services.
 pub(crate) struct PlanActivator {
     pub(crate) reloadables: Reloadables,
@@ -59,19 +70,21 @@ impl PlanActivator {
     /// Builds a snapshot from `plan`, binds new listeners, waits for the first health checks of new
     /// backends, and publishes the snapshot. On error, nothing changes.
     pub(crate) async fn apply_plan(&self, plan: Plan) -> Result<(), BootError> {
-        self.apply_plan_with(plan, Carryover::default()).await
+        self.apply_plan_with(plan, Carryover::default(), None).await
     }
 
-    /// Like [`PlanActivator::apply_plan`], but backends that return start with their `earlier` state.
+    /// Like [`PlanActivator::apply_plan`], but backends that return start with their `earlier` state,
+    /// and `guard` can reject the plan.
     pub(crate) async fn apply_plan_with(
         &self,
         plan: Plan,
         earlier: Carryover,
+        guard: Option<&dyn SnapshotGuard>,
     ) -> Result<(), BootError> {
         // This lock serializes reloads.
         let mut listeners = self.listeners.lock().await;
         let _carryover = carry_over(&self.rule_deps.carryover, &self.config.snapshot(), earlier);
-        let pending = self.publish_plan(plan, &mut listeners).await?;
+        let pending = self.publish_plan(plan, &mut listeners, guard).await?;
         self.quic_resets.update_reset_policy();
         listeners.open(pending, &self.workers);
         self.old_processes.update_rules().await;
@@ -84,6 +97,7 @@ impl PlanActivator {
         &self,
         mut plan: Plan,
         listeners: &mut Listeners,
+        guard: Option<&dyn SnapshotGuard>,
     ) -> Result<PendingListeners, BootError> {
         self.reloadables.prepare(&plan, Prepare::Validate)?;
         let previous = self.config.snapshot();
@@ -107,6 +121,12 @@ impl PlanActivator {
         drop(running_plan);
         self.pool_overrides.update_added_backends(&plan, &next);
         build::wait_for_first_checks(&next, &previous).await;
+        if let Some(guard) = guard
+            && let Err(reason) = guard.check(&previous, &next).await
+        {
+            self.discovery.configure(&current);
+            return Err(BootError::LostTraffic(reason));
+        }
         self.reloadables.reload(&plan, Reload::Load).await;
         // A starting node cannot reach its peers yet, and opens its transfers later.
         if self.usage_ids.node.phase.is_serving() {

@@ -57,6 +57,9 @@ impl SnapshotPublisher {
         }
         let next = Arc::new(next);
         self.config.set_snapshot(Arc::clone(&next));
+        for pool in next.pools() {
+            pool.set_idle(next.idle_pools().contains(pool));
+        }
         build::close_replaced_pools(&next, previous);
         self.workers.reloaded();
         if previous.abandons_clients(&next) {

@@ -192,7 +192,7 @@ impl Node {
         takeover: Option<&Takeover>,
     ) -> Result<(), BootError> {
         let mut listeners = self.core.listeners.lock().await;
-        let mut pending = self.changes.activator.publish_plan(plan, &mut listeners).await?;
+        let mut pending = self.changes.activator.publish_plan(plan, &mut listeners, None).await?;
         let flows = self.upgrades.flows.expect_flows(takeover);
         if let Some(takeover) = takeover {
             let transfers = self.core.rule_deps.usage_ids().transfers;

@@ -72,6 +72,9 @@ pub enum BootError {
     /// The plan gives existing users other names, without stating their prefix.
     #[error("{0}")]
     RenamedUsers(String),
+    /// The plan would move working traffic to backends that are down.
+    #[error("{0}")]
+    LostTraffic(String),
     /// Building the rules.
     #[error(transparent)]
     Build(#[from] build::BuildError),

@@ -18,7 +18,7 @@ use tokio::sync::MutexGuard;
 
 use super::state::{ActiveRules, SharedConfig, Staged};
 use crate::admission::StateOwner;
-use crate::change::activator::PlanActivator;
+use crate::change::activator::{PlanActivator, SnapshotGuard};
 use crate::change::check::ChangeCheck;
 use crate::change::obsolete_overrides::ObsoleteOverrides;
 use crate::change::reload_status::ReloadStatus;
@@ -157,10 +157,19 @@ impl Replicator {
 
     /// Activates the desired revision, or the node's own rules if there is none. On failure, the
     /// previous rules keep running.
-    pub(super) async fn converge(&self, _: &ChangeGuard<'_>) -> Result<(), String> {
+    pub(super) async fn converge(&self, lock: &ChangeGuard<'_>) -> Result<(), String> {
+        self.converge_with(lock, None).await
+    }
+
+    /// Like [`Replicator::converge`], but `guard` can reject the rules before they run.
+    pub(super) async fn converge_with(
+        &self,
+        _: &ChangeGuard<'_>,
+        guard: Option<&dyn SnapshotGuard>,
+    ) -> Result<(), String> {
         let result = match self.shared.is_converged() {
             true => Ok(()),
-            false => Box::pin(self.activate_desired()).await,
+            false => Box::pin(self.activate_desired(guard)).await,
         };
         self.record_activation(&result);
         self.end_probation_if_decided().await;
@@ -227,12 +236,12 @@ impl Replicator {
 
     /// Loads the desired rules, makes the node run them, and reports the change. A rollback also
     /// restores the backends' addresses and health from before the probation.
-    async fn activate_desired(&self) -> Result<(), String> {
+    async fn activate_desired(&self, guard: Option<&dyn SnapshotGuard>) -> Result<(), String> {
         let (plan, active) = self.load_desired(Extraction::Write).await?;
         let is_committed = self.shared.replica.lock().head() == active.revision();
         let digest = plan.digest.clone();
         let earlier = self.backends_before_probation().unwrap_or_default();
-        Box::pin(self.activator.apply_plan_with(plan, earlier))
+        Box::pin(self.activator.apply_plan_with(plan, earlier, guard))
             .await
             .map_err(|error| error.to_string())?;
         self.reload_status.record_activation(&digest);

@@ -26,6 +26,7 @@ use super::removal::check_removals;
 use super::report::{self, Differences, Recorder};
 use super::restored_access::check_access;
 use super::revision_diff::find_revision;
+use super::traffic_guard::GUARDED;
 use crate::change::user_names::check_user_names;
 use crate::services::readiness::FirstChange;
 
@@ -309,11 +310,14 @@ impl Replicator {
                 }
                 Step::Done(result) => return result,
             };
-            let has_payload = matches!(request, Request::Validate(_) | Request::DryRun);
+            let payload = match request {
+                Request::Validate(_) | Request::DryRun => payload.clone(),
+                Request::Activate(_) if !coordinator.mode().force => Bytes::from_static(GUARDED),
+                _ => Bytes::new(),
+            };
             let mut requests = Vec::new();
             for node in to {
-                let (member, request) = (members[&node], &request);
-                let payload = if has_payload { payload.clone() } else { Bytes::new() };
+                let (member, request, payload) = (members[&node], &request, payload.clone());
                 requests.push(async move { (node, self.send(member, request, payload).await) });
             }
             let responses = stream::iter(requests).buffer_unordered(MAX_CONCURRENT_REQUESTS);

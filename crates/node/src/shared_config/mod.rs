@@ -13,7 +13,6 @@
 
 mod activation;
 mod apply;
-mod availability;
 mod earlier_files;
 mod lifecycle;
 mod older_revisions;
@@ -33,6 +32,7 @@ mod startup;
 mod state;
 mod stored_rules;
 mod sync;
+mod traffic_guard;
 mod view;
 mod voters;
 mod voting;

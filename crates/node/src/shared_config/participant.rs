@@ -14,6 +14,9 @@ use tidegate_config::bundle::Extraction;
 use super::activation::{Replicator, run_blocking};
 use super::services::{Service, fail_pending_checks, find_lost, has_pending_checks, services};
 use super::state::Probation;
+use super::traffic_guard::{GUARDED, TrafficGuard};
+use crate::availability::Recheck;
+use crate::change::activator::SnapshotGuard;
 use crate::change::carryover::export_backends;
 use crate::change::check::Change;
 use crate::services::jwt_keys::UnusableKeySource;
@@ -102,7 +105,7 @@ impl Replicator {
             Request::Validate(proposal) => {
                 return self.validate(Some(proposal), payload).await.map(done);
             }
-            Request::Activate(id) => self.activate(id).await?,
+            Request::Activate(id) => self.activate(id, payload == GUARDED).await?,
             Request::Verify { id, force } => self.verify(id, force).await?,
             Request::Commit(id) => {
                 self.commit_pending(id).await?;
@@ -157,16 +160,18 @@ impl Replicator {
     }
 
     /// Runs the validated revision `id` on probation, and records the node's earlier health for
-    /// `verify` to compare with. If the activation fails, the revision is aborted.
-    async fn activate(&self, id: RevisionId) -> Result<(), Objection> {
+    /// `verify` to compare with. If the activation fails, the revision is aborted. If it
+    /// `is_guarded`, it fails instead of moving working traffic to backends that are down.
+    async fn activate(&self, id: RevisionId, is_guarded: bool) -> Result<(), Objection> {
         let guard = self.lock().await?;
         let was_ready = self.readiness.check_ready().is_ok();
-        let services = self.running_services();
+        let traffic = TrafficGuard::new(self.running_services());
         let unusable_keys = self.unusable_keys().into_iter().map(|keys| keys.location).collect();
         let backends = export_backends(&self.node.config.snapshot());
         self.shared.replica.lock().start_probation(time::now(), id)?;
         self.workers.set_probation(true);
-        if let Err(error) = self.converge(&guard).await {
+        let traffic_guard = is_guarded.then_some(&traffic as &dyn SnapshotGuard);
+        if let Err(error) = self.converge_with(&guard, traffic_guard).await {
             self.shared.replica.lock().abort(id);
             // The committed revision is normally still running, which clears the error.
             let _ = self.converge(&guard).await;
@@ -175,7 +180,7 @@ impl Replicator {
         *self.shared.probation.lock() = Some(Arc::new(Probation {
             started: time::now(),
             was_ready,
-            services,
+            services: traffic.into_services(),
             unusable_keys,
             backends,
         }));
@@ -213,7 +218,8 @@ impl Replicator {
     }
 
     fn running_services(&self) -> Vec<Service> {
-        services(&self.node.config.snapshot(), self.check.pool_overrides.removed_backends())
+        let removed = self.check.pool_overrides.removed_backends();
+        services(&self.node.config.snapshot(), removed, &Recheck::default())
     }
 
     fn unusable_keys(&self) -> Vec<UnusableKeySource> {

@@ -8,9 +8,9 @@ use tidegate_base::common::PoolKey;
 use tidegate_net::tls::TlsRoute;
 use tidegate_proxy::{Rule, Snapshot};
 
-use super::availability::{Availability, PoolSummaries};
 use super::overlap_index::OverlapIndex;
 use super::request_scope::RequestScope;
+use crate::availability::{Availability, PoolSummaries, Recheck};
 use crate::change::matching::{RouteMatches, match_routes};
 use crate::change::route_id::RouteId;
 use crate::overrides::backend_overrides::RemovedBackends;
@@ -31,8 +31,12 @@ pub(super) struct Service {
 }
 
 /// The services of all running rules.
-pub(super) fn services(snapshot: &Snapshot, removed: RemovedBackends) -> Vec<Service> {
-    let mut pools = PoolSummaries::new(removed);
+pub(super) fn services(
+    snapshot: &Snapshot,
+    removed: RemovedBackends,
+    recheck: &Recheck,
+) -> Vec<Service> {
+    let mut pools = PoolSummaries::new(removed, recheck);
     numbered(snapshot.rules.iter().flat_map(|rule| services_of(rule, &mut pools)))
 }
 
@@ -231,9 +235,9 @@ impl AsRef<RouteId> for Service {
 /// Lists the TLS routes, HTTP routes and default backends of `rule`, each with its availability. A
 /// service that needs an auth service is only as available as the worse of the two, which `max`
 /// selects.
-fn services_of(rule: &Rule, pools: &mut PoolSummaries) -> Vec<Service> {
+fn services_of(rule: &Rule, pools: &mut PoolSummaries<'_>) -> Vec<Service> {
     let tls_routes = rule.plan.tls.iter().flat_map(|tls| &tls.routes).enumerate();
-    let backends = rule.pool.snapshot().backends;
+    let backends = pools.status(&rule.pool).backends;
     let by_name = group_by(&backends, |backend| &backend.name);
     let tls_services = tls_routes.filter_map(|(index, route)| {
         let own_pool = rule.tls_pools.get(index).and_then(Option::as_ref);
@@ -242,7 +246,7 @@ fn services_of(rule: &Rule, pools: &mut PoolSummaries) -> Vec<Service> {
                 pools.availability(&PoolGroup::single(pool), "backend")
             }
             Some(pool) => {
-                let mut backends = pool.snapshot().backends;
+                let mut backends = pools.status(pool).backends;
                 backends.retain(|backend| route.backends.contains(&backend.name));
                 Availability::of_backends(pool.plan(), &Vec::from_iter(&backends))
             }

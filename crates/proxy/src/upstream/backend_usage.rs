@@ -1,9 +1,10 @@
-//! How a pool still uses a backend that an operator is taking out of service.
+//! How a pool still uses the backends that an operator is taking out of service.
 
 use std::collections::HashSet;
 
-use tidegate_base::common::{BackendSocket, Endpoint};
+use tidegate_base::common::{BackendSocket, Endpoint, time};
 
+use super::passive_health::session_health::CutReason;
 use super::pool::Pool;
 
 /// The use of one backend by one pool on this node.
@@ -39,5 +40,21 @@ impl Pool {
             }
         }
         usage
+    }
+
+    /// The connections, flows and requests in flight at all backends, counted as in
+    /// [`BackendUsage`], plus the queued ones. Backends that have left the pool are included.
+    pub fn in_flight(&self) -> u64 {
+        let queued = u64::from(self.queue().admitted_count());
+        let counters_by_address = self.inner().counters_by_address.lock();
+        let active = counters_by_address.iter().map(|(_, counters)| u64::from(counters.active()));
+        queued + active.sum::<u64>()
+    }
+
+    /// Closes the open connections of all backends, as a drain with `--cut` does for one.
+    pub fn cut_all(&self) {
+        for (_, counters) in self.inner().counters_by_address.lock().iter() {
+            self.inner().cut_sessions(&counters, CutReason::Drained, time::now());
+        }
     }
 }

@@ -46,6 +46,7 @@ mod overload;
 mod passive_health;
 pub mod plan;
 mod pool;
+mod recheck;
 mod selection;
 mod sources;
 mod state;

@@ -187,6 +187,7 @@ impl Pool {
             open_circuits: AtomicU32::new(0),
             retryable_seen: AtomicBool::new(false),
             has_tied_clients: AtomicBool::new(false),
+            is_idle: AtomicBool::new(previous.is_some_and(Pool::is_idle)),
             moved_clients: Default::default(),
             request_cap,
             zone_demand,

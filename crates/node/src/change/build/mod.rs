@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use super::moves::Move;
 use super::usage_ids::EditCache;
+use crate::availability::Recheck;
 use tidegate_base::auth::api_keys::Revocations;
 use tidegate_base::auth::jwt::TokenCache;
 use tidegate_base::balance::LoadTable;
@@ -377,12 +378,18 @@ fn open_access_log(
 }
 
 /// Waits for the first health check of every new backend in `next`, which takes at most one check
-/// timeout. Mirrors are not awaited.
+/// timeout. Mirrors are not awaited. An idle pool that gets a weight is checked again, because its
+/// backends may have just started or stopped.
 pub(crate) async fn wait_for_first_checks(next: &Snapshot, previous: &Snapshot) {
+    let woken = Vec::from_iter(
+        next.pools().filter(|pool| pool.is_idle() && !next.idle_pools().contains(pool)),
+    );
+    let recheck = Recheck::start(woken, time::now());
     // The checks already run concurrently, so awaiting them in sequence adds no time.
     for pool in pools_only_in(next, previous).into_iter().filter(|pool| !pool.plan().is_mirror) {
         pool.first_checks().await;
     }
+    recheck.finish().await;
 }
 
 /// Stops the health checks of pools that `next` no longer uses.

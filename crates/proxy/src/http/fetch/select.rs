@@ -67,7 +67,9 @@ impl<C: Caller> Fetch<'_, C> {
     /// the random seed, if any, that lets `connect` continue the same selection.
     #[inline(always)]
     fn select_idle(&self) -> Result<AcquiredConnection, Option<PickSeed>> {
-        if self.caller.ticket().is_some_and(|ticket| !self.pool.admit(ticket)) {
+        if self.pool.is_idle()
+            || self.caller.ticket().is_some_and(|ticket| !self.pool.admit(ticket))
+        {
             return Err(None);
         }
         let policy = self.caller.backend_policy();
@@ -144,6 +146,10 @@ impl<C: Caller> Fetch<'_, C> {
         restarting: &mut Restarting,
     ) -> Result<AcquiredConnection, AttemptError> {
         let (mut reloaded_pool, mut queue_entry, mut failed_backends) = (None, None, Vec::new());
+        // The group has lost its weight since the request arrived, for example during an upload.
+        if pool.is_idle() {
+            reloaded_pool = self.caller.follow_reload();
+        }
         let result = loop {
             let result = {
                 let pool = reloaded_pool.as_ref().unwrap_or(pool);

@@ -15,6 +15,7 @@ use crate::upstream::backend::PoolBackend;
 use crate::upstream::health_checks::check::CheckOutcome;
 use crate::upstream::health_checks::checker::CheckedPool;
 use crate::upstream::plan::{BackendProtocol, CheckTls, PoolPlan, ResetPolicy};
+use crate::upstream::recheck::RecheckEffect;
 use crate::upstream::state::{BackendEntry, LatestCheck};
 
 impl CheckedPool for PoolInner {
@@ -59,6 +60,8 @@ impl CheckedPool for PoolInner {
         entry.awaits_fast_check = false;
         let previous_role = entry.health.role;
         let started_at = now.checked_sub(elapsed).unwrap_or(now);
+        let recheck = entry.health.recheck.take_if(|recheck| recheck.since <= started_at);
+        let recheck_effect = recheck.map_or(RecheckEffect::None, |recheck| recheck.effect);
         let is_stated = matches!(outcome, CheckOutcome::Stated(..));
         let is_reachable = is_reachable(entry, &outcome);
         let has_contact =
@@ -123,8 +126,8 @@ impl CheckedPool for PoolInner {
         let is_first =
             std::mem::take(&mut entry.health.has_new_check) || !entry.health.tracker.checked_once();
         let previous = entry.health.tracker.combined();
-        if is_stated {
-            // The server's own statement needs no confirmation by `rise` or `fall`.
+        if is_stated || recheck_effect.is_decisive(healthy) {
+            // The server's own statement and a decisive recheck need no `rise` or `fall`.
             entry.health.tracker.reset();
         } else if entry.health.was_healthy == Some(!healthy) {
             // Restoring the earlier verdict first makes `rise` and `fall` apply to this result.
@@ -141,6 +144,11 @@ impl CheckedPool for PoolInner {
         }
         if let Some(transition) = effect.transition {
             self.apply_transition(entry, transition, Some(&message), now);
+        }
+        // The ejection dates from before the pool became idle, and so from an earlier release.
+        let is_readmitted = healthy && recheck_effect == RecheckEffect::Any && entry.is_ejected();
+        if is_readmitted {
+            self.readmit(entry, "because it is healthy and about to receive traffic", now);
         }
         entry.health.was_healthy = None;
         entry.health.last_check = message;
@@ -170,6 +178,7 @@ impl CheckedPool for PoolInner {
             || effect.transition.is_some()
             || verdict != previous
             || has_new_standing
+            || is_readmitted
         {
             self.backend_changed(&mut state, now);
         } else if (verdict == CombinedVerdict::Bad && (healthy || self.is_starved()))

@@ -85,6 +85,8 @@ pub(super) struct PoolInner {
     pub(super) retryable_seen: AtomicBool,
     /// A sticky cookie or a hash of a client has selected one of the backends.
     pub(super) has_tied_clients: AtomicBool,
+    /// Only groups with weight 0 use the pool.
+    pub(super) is_idle: AtomicBool,
     pub(super) moved_clients: MovedClients,
     /// Set if the backends are compared with each other.
     pub(super) sampler: Option<Arc<Sampler>>,

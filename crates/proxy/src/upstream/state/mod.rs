@@ -33,6 +33,7 @@ use super::health_checks::checker::Subscription;
 use super::health_checks::verdict_entry::VerdictEntry;
 use super::passive_health::probe_permit::ProbePermit;
 use super::plan::{BackendPlan, PoolPlan};
+use super::recheck::Recheck;
 use super::selection::order::OrderKey;
 use super::sources::lists::{Aliases, Sources};
 use super::status::{BackendState, BackendStatus, CircuitStatus, EjectionStatus, PoolStatus};
@@ -116,6 +117,7 @@ pub(super) struct BackendHealth {
     pub(super) tracker: HealthTracker,
     pub(super) checks: CheckHistory,
     pub(super) latest_check: Option<LatestCheck>,
+    pub(super) recheck: Option<Recheck>,
     /// The role that the server last reported; `None` while it is down.
     pub(super) role: Option<ServerRole>,
     pub(super) role_history: RoleHistory,

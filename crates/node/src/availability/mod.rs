@@ -1,11 +1,16 @@
 //! Determines whether a route can serve clients, and if not, why.
 
+mod recheck;
+
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use tidegate_http::balancing::groups::any_group_available;
-use tidegate_proxy::upstream::{BackendPlan, BackendState, BackendStatus, Pool, PoolPlan};
+use tidegate_proxy::upstream::{
+    BackendPlan, BackendState, BackendStatus, Pool, PoolPlan, PoolStatus,
+};
 
+pub(crate) use self::recheck::{RECHECK_TIMEOUT, Recheck};
 use crate::overrides::backend_overrides::RemovedBackends;
 use crate::pool_group::{PoolGroup, can_serve};
 
@@ -14,7 +19,7 @@ const MAX_LISTED_BACKENDS: usize = 3;
 
 /// Ordered from best to worst. The texts describe the cause.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Availability {
+pub(crate) enum Availability {
     /// The route has an available backend, or responds without one.
     Serving,
     /// A first health check is pending, which can take a while on a busy host.
@@ -24,19 +29,24 @@ pub(super) enum Availability {
 }
 
 /// The pools of one snapshot that were already read. Many routes can share an upstream's pool.
-pub(super) struct PoolSummaries {
+pub(crate) struct PoolSummaries<'a> {
     summaries: HashMap<*const Pool, Summary>,
     removed: RemovedBackends,
+    recheck: &'a Recheck,
 }
 
-impl PoolSummaries {
-    pub(super) fn new(removed: RemovedBackends) -> Self {
-        PoolSummaries { summaries: HashMap::new(), removed }
+impl<'a> PoolSummaries<'a> {
+    pub(crate) fn new(removed: RemovedBackends, recheck: &'a Recheck) -> Self {
+        PoolSummaries { summaries: HashMap::new(), removed, recheck }
+    }
+
+    pub(crate) fn status(&self, pool: &Pool) -> PoolStatus {
+        self.recheck.status(pool)
     }
 
     /// Evaluates a service that has no backends in `pool`. It is down if an override has removed a
     /// backend that `is_used` selects. Otherwise the service is configured without backends.
-    pub(super) fn emptied(
+    pub(crate) fn emptied(
         &self,
         pool: &Pool,
         is_used: impl Fn(&BackendPlan) -> bool,
@@ -50,15 +60,15 @@ impl PoolSummaries {
 
     /// Evaluates the backends of `group`, and calls each a `role` in the cause. Returns
     /// `None` for a group without configured backends, such as that of a rule that has only routes.
-    pub(super) fn availability(
+    pub(crate) fn availability(
         &mut self,
         group: &PoolGroup<'_>,
         role: &str,
     ) -> Option<Availability> {
-        let mut total = Summary::default();
+        let (mut total, recheck) = (Summary::default(), self.recheck);
         for &(weight, pool) in &group.pools {
             let read =
-                || Summary::new(pool.plan(), &Vec::from_iter(&pool.snapshot().backends), role);
+                || Summary::new(pool.plan(), &Vec::from_iter(&recheck.status(pool).backends), role);
             let summary = self.summaries.entry(Arc::as_ptr(pool.base())).or_insert_with(read);
             if any_group_available([(weight, summary.usable)]) {
                 return Some(Availability::Serving);
@@ -75,7 +85,7 @@ impl PoolSummaries {
 
 impl Availability {
     /// Evaluates some `backends` from one snapshot of a pool. Returns `None` if there are none.
-    pub(super) fn of_backends(
+    pub(crate) fn of_backends(
         plan: &PoolPlan,
         backends: &[&BackendStatus],
     ) -> Option<Availability> {
