@@ -892,6 +892,11 @@ paths:
       operationId: reload
       tags: [Lifecycle]
       summary: Reload the configuration of this node
+      parameters:
+        - name: explicit
+          in: query
+          description: With `false`, the reload waits for files that are being written, and emptied lists keep their entries.
+          schema: {type: boolean, default: true}
       responses:
         '202':
           description: The reload has been requested.

@@ -51,6 +51,7 @@ pub use offline::{AdminAccess, KeyPaths, OfflinePlan};
 pub use pipe::{STANDARD_INPUT, is_pipe};
 pub use plan::rule_set::RuleSet;
 pub use plan::{AdminPlan, LogFormat, LogPlan, NodeSettings, Plan, SourcePath};
+pub use referenced_files::emptied::saved::SavedList;
 pub use referenced_files::kinds::{FileError, FileKind};
 pub use referenced_files::refresh::Refresh;
 use scalars::ConfigScalar as _;

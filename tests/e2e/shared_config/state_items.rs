@@ -223,7 +223,10 @@ fn assert_declared_and_private(node: &Member) {
 /// The items that a running member of a cluster keeps on its disk. Only a standalone node has
 /// `SESSION_SECRET`, which the tests of `sessions` cover.
 fn lasting_items() -> impl Iterator<Item = &'static Item> {
-    ITEMS.iter().filter(|item| item.repair != Repair::Never && **item != registry::SESSION_SECRET)
+    let without_shared_rules = [registry::SESSION_SECRET, registry::LISTS];
+    ITEMS
+        .iter()
+        .filter(move |item| item.repair != Repair::Never && !without_shared_rules.contains(item))
 }
 
 #[track_caller]

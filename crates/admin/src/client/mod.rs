@@ -189,12 +189,14 @@ impl Client {
     }
 
     /// Requests a reload and waits for it. The returned status contains the errors if the file was
-    /// rejected.
+    /// rejected. Unless the reload `is_explicit`, the node waits for files that are being written, and
+    /// keeps the entries of emptied lists.
     ///
     /// # Errors
     /// The request failed, or the reload did not finish within 60 s.
-    pub async fn reload(&self) -> Result<ConfigStatus, ClientError> {
-        let reload = self.call::<Reload>().await?.reload;
+    pub async fn reload(&self, is_explicit: bool) -> Result<ConfigStatus, ClientError> {
+        let query = if is_explicit { "" } else { "?explicit=false" };
+        let reload = self.call_with::<Reload>(query, &()).await?.1.reload;
         let wait_for_result = async {
             loop {
                 let status = self.call::<GetStatus>().await?;

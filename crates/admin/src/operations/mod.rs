@@ -188,8 +188,8 @@ operations! {
         |input| DiffQuery::parse(input.query);
 
     /// Reload the configuration of this node
-    Reload(()) -> ReloadStarted: Change "/api/v1/reload" { status: StatusCode::ACCEPTED }
-        |_| Ok(());
+    Reload(bool) -> ReloadStarted: Change "/api/v1/reload" { status: StatusCode::ACCEPTED }
+        |input| is_explicit_reload(input.query.get("explicit"));
 
     /// Replace the running binary of this node
     Upgrade(Duration) -> Upgraded: Replace "/api/v1/upgrade" {}
@@ -306,6 +306,11 @@ pub type Scoped<T> = (T, bool);
 pub struct Done {
     /// A description of its effect.
     pub done: String,
+}
+
+fn is_explicit_reload(parameter: Option<&str>) -> Result<bool, CommandError> {
+    let invalid = |_| CommandError::Invalid("`explicit` must be `true` or `false`".to_owned());
+    parameter.map_or(Ok(true), str::parse).map_err(invalid)
 }
 
 /// The response to [`Reload`].

@@ -54,7 +54,10 @@ pub(crate) fn health(args: &AdminArgs) -> Result<(), CliError> {
 /// Runs `tidegate reload`: makes the node reload its configuration, and prints the result.
 pub(crate) fn reload(args: &NodeArgs) -> Result<(), CliError> {
     let client = admin_client(args)?;
-    let config = block_on(client.reload())?.map_err(failed)?;
+    // A unit with a new flag would fail after a return to 0.8.0, so a variable selects this mode.
+    let is_explicit =
+        std::env::var_os("TIDEGATE_KEEP_EMPTIED_LISTS").is_none_or(|value| value != "1");
+    let config = block_on(client.reload(is_explicit))?.map_err(failed)?;
     if config.ok {
         let status = block_on(wait_for_current_rules(&client))?;
         let warnings = outdated_rule_warnings(&status);

@@ -8,7 +8,7 @@ mod client_secret;
 pub mod credential_files;
 pub mod descriptions;
 pub mod discovery_token;
-mod emptied;
+pub(crate) mod emptied;
 mod expiry;
 mod jwt_keys;
 pub(crate) mod kinds;

@@ -11,7 +11,7 @@ use crate::error::Problem;
 use crate::scalars::ConfigScalar as _;
 
 /// Maximum file size. It leaves room for a million IPv6 networks with short comments.
-const MAX_BYTES: u64 = 64 << 20;
+pub(super) const MAX_BYTES: u64 = 64 << 20;
 /// Maximum number of invalid lines reported.
 const MAX_REPORTED: usize = 20;
 
@@ -28,6 +28,11 @@ pub(super) fn read(path: &Path) -> Result<NetworkList, Vec<Problem>> {
         };
         vec![Problem::new(format!("{} cannot be read: {error}", path.display()), hint)]
     })?;
+    parse(path, &text)
+}
+
+/// Parses the `text` of the file at `path`.
+pub(super) fn parse(path: &Path, text: &str) -> Result<NetworkList, Vec<Problem>> {
     let (mut networks, mut problems) = (Vec::new(), Vec::new());
     for (index, line) in text.lines().flat_map(|line| line.split('\r')).enumerate() {
         match parse_line(line) {

@@ -16,12 +16,12 @@ use crate::plan::Plan;
 use crate::plan::digest::with_files;
 use crate::plan::rule_set::RuleSet;
 
-/// What a setting does to the clients that it lists.
+/// The effect of a setting on the clients that it lists.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Effect {
-    /// The setting gives them access or trust.
+    /// The setting gives the clients access or trust.
     Grants,
-    /// The setting rejects them, or selects a route that may do so.
+    /// The setting rejects the clients, or selects a route that may do so.
     MayRestrict,
 }
 
@@ -97,7 +97,7 @@ fn visit_http(http: &mut HttpPlan, visit: impl Fn(&mut NetworkSet, Effect) + Cop
             visit_match(unless, Grants, visit);
         }
     }
-    // These maps remember the updated copies, so that routes which shared a value still do.
+    // The maps remember the updated copies, so that routes which shared a value still do.
     let (mut auths, mut headers, mut bans) = (HashMap::new(), HashMap::new(), HashMap::new());
     http.update_options(|options| {
         if let Some(auth) = &mut options.auth {

@@ -32,7 +32,7 @@ pub struct Refresh {
     pub errors: Vec<FileError>,
 }
 
-/// What a [`WriteMonitor`] knows about the files of an automatic refresh.
+/// The findings of a [`WriteMonitor`] about the files of an automatic refresh.
 #[derive(Default)]
 struct Writes {
     incomplete: BTreeSet<PathBuf>,
@@ -41,13 +41,14 @@ struct Writes {
 
 impl Plan {
     /// Reads the referenced files again. An unusable file keeps its previous content and does not
-    /// hold back the others, which may contain revocations. Its credentials expire after a grace period.
+    /// hold back the others, which may contain revocations. The credentials in such a file expire after a
+    /// grace period.
     pub fn refresh_files(&self) -> Refresh {
         self.refresh(&ALL_KINDS, GRACE, &Writes::default())
     }
 
     /// Like [`Plan::refresh_files`], but a file that is being written keeps its previous content, and
-    /// so do the other files of its certificate. So does a list that has been emptied in place.
+    /// so do the other files of its certificate. A list that has been emptied in place keeps its entries.
     pub fn refresh_complete_files(&self, writes: &WriteMonitor) -> Refresh {
         let files = FileFingerprints::of(self.refreshed_files().into_keys());
         let mut seen =
@@ -91,8 +92,8 @@ impl Plan {
     }
 
     /// Like [`Plan::refresh_files`], for a plan that is not running. The credentials of an unusable
-    /// file expire immediately, because they may be long outdated. It skips the GeoIP databases, which
-    /// are slow to index and are shared with the running plan.
+    /// file expire immediately, because they may be long outdated. The GeoIP databases are skipped,
+    /// because they are slow to index and are shared with the running plan.
     pub fn reload_material(&self) -> (Plan, Vec<MaterialError>) {
         let kinds = [FileKind::Credentials, FileKind::Overrides, FileKind::Networks];
         let Refresh { plan, errors, .. } = self.refresh(&kinds, Duration::ZERO, &Writes::default());

@@ -27,6 +27,7 @@ use super::splits::SplitCommands;
 use super::tail::{TailScope, TailService};
 use super::view::{MemberList, RuleViews, StatusView};
 use crate::backup::BackupJobs;
+use crate::change::reload::Trigger;
 use crate::lifecycle::requests::RunRequests;
 use crate::lifecycle::upgrade::{CommandGate, ProcessGroup};
 use crate::metrics::NodeMetrics;
@@ -159,10 +160,11 @@ serve! {
         true => api.connections.run_connection_operation_on_all_nodes(operation).await,
     };
     GetConfig => |api, query| Arc::clone(&api.config_printer).running_config(query).await;
-    Reload => |api, ()| {
+    Reload => |api, is_explicit| {
         // As on SIGHUP, reopen the log even if the reload fails, because it may have been rotated.
         api.processes.reopen_access_log();
-        Ok(ReloadStarted { reload: api.requests.request_reload().map_err(Conflict)? })
+        let trigger = if is_explicit { Trigger::Requested } else { Trigger::Automatic };
+        Ok(ReloadStarted { reload: api.requests.request_reload(trigger).map_err(Conflict)? })
     };
     Upgrade => |api, timeout| api.requests.request_upgrade(timeout).await.map_err(Conflict);
     Leave => |api, ()| {

@@ -9,6 +9,7 @@ use tidegate_admin::api_types::{ConfigStatus, ReloadResult};
 use tidegate_admin::caller::{self, Caller};
 use tidegate_base::common::time;
 
+use super::reload::Trigger;
 use super::summary::ConfigChanges;
 
 /// Number of reload results kept. Clients fetch their result soon after the request.
@@ -23,6 +24,8 @@ pub(crate) struct ReloadStatus {
     started: AtomicU64,
     /// The number of the most recently requested reload.
     last_requested: AtomicU64,
+    /// The request that the run loop has not received yet.
+    pending: Mutex<Option<Trigger>>,
     /// The admin client that requested the next reload.
     caller: Mutex<Option<Caller>>,
     /// Whether the last change has not been reported to any `tidegate reload` yet.
@@ -40,6 +43,7 @@ impl ReloadStatus {
             loaded_ms: AtomicU64::new(now_ms),
             started: AtomicU64::new(0),
             last_requested: AtomicU64::new(0),
+            pending: Mutex::new(None),
             caller: Mutex::new(None),
             unreported: AtomicBool::new(false),
             applied: AtomicU64::new(0),
@@ -59,16 +63,26 @@ impl ReloadStatus {
 
     /// Records a reload request. Returns the number of the next reload, which is the first that
     /// will see the file's current contents.
-    pub(crate) fn record_request(&self) -> u64 {
+    pub(crate) fn record_request(&self, trigger: Trigger) -> u64 {
+        let mut pending = self.pending.lock();
+        // One reload serves all pending requests, so an explicit request prevails.
+        if *pending != Some(Trigger::Requested) {
+            *pending = Some(trigger);
+        }
         *self.caller.lock() = caller::current();
         let next = self.started.load(Acquire) + 1;
         self.last_requested.fetch_max(next, AcqRel);
         next
     }
 
-    /// Whether a requested reload has not started yet.
+    /// Passes the pending request to the run loop.
+    pub(crate) fn take_request(&self) -> Option<Trigger> {
+        self.pending.lock().take()
+    }
+
+    /// Whether the run loop has not received a request yet.
     pub(super) fn has_pending_request(&self) -> bool {
-        self.last_requested.load(Acquire) > self.started.load(Acquire)
+        self.pending.lock().is_some()
     }
 
     /// Records that the file was rejected at startup, and that the configuration saved at
@@ -235,7 +249,7 @@ mod tests {
         let status = reload_status.status();
         assert_eq!((status.ok, status.last_good.as_deref()), (false, Some("2026-01-02T03:04:05Z")));
         reload_status.record_start();
-        let requested = reload_status.record_request();
+        let requested = reload_status.record_request(Trigger::Requested);
         reload_status.record_applied("b", None);
         let status = reload_status.status();
         assert!(status.reloads < requested && status.last_good.is_none());
@@ -250,11 +264,11 @@ mod tests {
         let keys = |key: &str| Some(ConfigChanges { keys: vec![key.into()], ..Default::default() });
         let mut requested = Vec::new();
         for changes in [keys("drain_delay"), None, keys("tcp")] {
-            requested.push(reload_status.record_request());
+            requested.push(reload_status.record_request(Trigger::Requested));
             reload_status.record_start();
             reload_status.record_applied("b", changes);
         }
-        requested.push(reload_status.record_request());
+        requested.push(reload_status.record_request(Trigger::Requested));
         reload_status.record_start();
         reload_status.record_rejected("lb.yaml:3: no".into());
         // All clients fetch their results after the last reload.
@@ -289,11 +303,11 @@ mod tests {
         assert_eq!(reload(changes()), (false, true));
         // The file is saved again without a change.
         assert_eq!(reload(None), (true, true));
-        reload_status.record_request();
+        reload_status.record_request(Trigger::Requested);
         assert_eq!(reload(None), (true, true));
-        reload_status.record_request();
+        reload_status.record_request(Trigger::Requested);
         assert_eq!(reload(None), (true, false));
-        reload_status.record_request();
+        reload_status.record_request(Trigger::Requested);
         assert_eq!(reload(changes()), (false, false));
         assert_eq!(reload(None), (true, false));
     }
@@ -302,7 +316,7 @@ mod tests {
     fn request_during_automatic_reload_gets_its_changes() {
         let reload_status = ReloadStatus::new("a");
         reload_status.record_start();
-        let requested = reload_status.record_request();
+        let requested = reload_status.record_request(Trigger::Requested);
         reload_status.record_applied(
             "b",
             Some(ConfigChanges { keys: vec!["tcp".into()], ..Default::default() }),

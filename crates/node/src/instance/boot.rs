@@ -188,9 +188,10 @@ impl Node {
     /// their backlog, or are accepted by the predecessor.
     async fn start_serving(
         &self,
-        plan: Plan,
+        mut plan: Plan,
         takeover: Option<&Takeover>,
     ) -> Result<(), BootError> {
+        self.changes.files.restore_emptied_lists(&mut plan).map_err(BootError::EmptiedList)?;
         let mut listeners = self.core.listeners.lock().await;
         let mut pending = self.changes.activator.publish_plan(plan, &mut listeners, None).await?;
         let flows = self.upgrades.flows.expect_flows(takeover);

@@ -69,7 +69,7 @@ impl Node {
         self.watch_files(config.watcher.as_ref(), &mut files);
         if self.plan().written.uses_copies() {
             // This logs the files that the saved copies stand in for.
-            Box::pin(self.refresh_files()).await;
+            Box::pin(self.changes.files.refresh_files(Trigger::Automatic)).await;
         }
         let mut retry = RetrySchedule::default();
         last_good.save_last_good(config.last_good.as_ref(), &mut retry);
@@ -85,9 +85,10 @@ impl Node {
         loop {
             // Loading a large configuration takes more memory than running it.
             release_free_memory();
+            self.changes.files.saved_lists.mark_changed();
             let event = tokio::select! {
                 name = reload_signals.recv() => RunEvent::Reload(Trigger::Automatic, name),
-                () = requests.reload_requested() => RunEvent::Reload(Trigger::Requested, "`tidegate reload`"),
+                trigger = requests.reload_requested() => RunEvent::Reload(trigger, "`tidegate reload`"),
                 () = wait_for_change(&mut config.watcher, ticks) => RunEvent::Reload(Trigger::Automatic, "the file changed"),
                 () = preflight.awaited_services_ready() => {
                     RunEvent::Reload(Trigger::Automatic, "a service has instances now")
@@ -144,7 +145,7 @@ impl Node {
                         let reload_signal = async || {
                             tokio::select! {
                                 _ = reload_signals.recv() => {}
-                                () = requests.reload_requested() => {}
+                                _ = requests.reload_requested() => {}
                             }
                         };
                         retired.drain(async || _ = stop_signals.recv().await, reload_signal).await;

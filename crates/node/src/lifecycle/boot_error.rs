@@ -75,6 +75,9 @@ pub enum BootError {
     /// The plan would move working traffic to backends that are down.
     #[error("{0}")]
     LostTraffic(String),
+    /// The saved entries of an emptied list do not fit the plan.
+    #[error("{0}")]
+    EmptiedList(String),
     /// Building the rules.
     #[error(transparent)]
     Build(#[from] build::BuildError),

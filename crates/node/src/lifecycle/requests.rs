@@ -11,7 +11,7 @@ use tidegate_admin::caller::{self, Caller};
 use tokio::sync::{Notify, oneshot};
 
 use super::upgrade::check_environment;
-use crate::change::reload::PIPE_RELOAD_ERROR;
+use crate::change::reload::{PIPE_RELOAD_ERROR, Trigger};
 use crate::change::reload_status::ReloadStatus;
 use crate::state::Phase;
 
@@ -57,7 +57,7 @@ impl RunRequests {
     ///
     /// # Errors
     /// The node is starting or draining, or has no file to reload.
-    pub(crate) fn request_reload(&self) -> Result<u64, String> {
+    pub(crate) fn request_reload(&self, trigger: Trigger) -> Result<u64, String> {
         if self.phase.is_draining() {
             return Err("this node is draining and no longer reloads its configuration".to_owned());
         }
@@ -72,14 +72,19 @@ impl RunRequests {
                  ready";
             return Err(reason.to_owned());
         }
-        let number = self.reload_status.record_request();
+        let number = self.reload_status.record_request(trigger);
         self.reload_request.notify_one();
         Ok(number)
     }
 
     /// Resolves when the configuration is to be read again (`tidegate reload`).
-    pub(crate) async fn reload_requested(&self) {
-        self.reload_request.notified().await;
+    pub(crate) async fn reload_requested(&self) -> Trigger {
+        loop {
+            self.reload_request.notified().await;
+            if let Some(trigger) = self.reload_status.take_request() {
+                return trigger;
+            }
+        }
     }
 
     /// Requests an upgrade from the loop that runs the node, and waits for the result.
@@ -170,16 +175,24 @@ mod tests {
     fn reload_is_passed_on_only_while_the_loop_can_run_it() {
         let phase = fixtures::phase();
         let requests = RunRequests::new(phase.clone(), Arc::new(ReloadStatus::new("")));
-        assert!(requests.request_reload().unwrap_err().contains("still starting"));
+        assert!(
+            requests.request_reload(Trigger::Requested).unwrap_err().contains("still starting")
+        );
         requests.accept_run_loop_commands();
         assert!(phase.try_start_upgrade());
-        assert!(requests.request_reload().unwrap_err().contains("upgrade is in progress"));
+        assert!(
+            requests
+                .request_reload(Trigger::Requested)
+                .unwrap_err()
+                .contains("upgrade is in progress")
+        );
         assert!(requests.reload_requested().now_or_never().is_none());
 
         phase.cancel_upgrade();
-        assert_eq!(requests.request_reload(), Ok(1));
-        assert!(requests.reload_requested().now_or_never().is_some());
+        assert_eq!(requests.request_reload(Trigger::Requested), Ok(1));
+        assert_eq!(requests.request_reload(Trigger::Automatic), Ok(1));
+        assert_eq!(requests.reload_requested().now_or_never(), Some(Trigger::Requested));
         phase.start_draining();
-        assert!(requests.request_reload().unwrap_err().contains("draining"));
+        assert!(requests.request_reload(Trigger::Requested).unwrap_err().contains("draining"));
     }
 }

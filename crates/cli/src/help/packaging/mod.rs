@@ -55,6 +55,7 @@ const EXTRA_SECTIONS: [(&str, &[(&str, &str)]); 3] = [
             ("TIDEGATE_ADMIN_CA", "CA file for an HTTPS admin API, like --admin-ca"),
             ("TIDEGATE_ADMIN_FILE", "File in which a node publishes its admin URL and token"),
             ("TIDEGATE_CLUSTER_SECRET", "Secret of a cluster whose configuration names no key"),
+            ("TIDEGATE_KEEP_EMPTIED_LISTS", "If 1, `reload` loads no emptied or incomplete file"),
             ("TIDEGATE_TOKEN_FILE", "File containing the admin token, like --token-file"),
             ("XDG_STATE_HOME", "Base of the default state directory, instead of ~/.local/state"),
         ],

@@ -192,7 +192,7 @@ fn run_action(client: Client, action: Action, sender: Sender<Message>) {
     spawn(move || {
         let result = block_on(async {
             let Some((kind, body)) = action.command() else {
-                let config = client.reload().await?;
+                let config = client.reload(true).await?;
                 return Ok(match &config.error {
                     Some(errors) if !config.ok => {
                         format!("rejected; the previous configuration stays active:\n{errors}")

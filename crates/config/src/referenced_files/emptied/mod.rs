@@ -1,6 +1,7 @@
 //! Keeps the entries of a list whose file has been emptied in place, as `download > deny.txt` does if
 //! the download fails. A rename or `tidegate reload` states that an empty list is intended.
 
+pub(crate) mod saved;
 #[cfg(test)]
 mod tests;
 
@@ -61,7 +62,10 @@ pub(super) fn keep(
     in_place: &BTreeSet<PathBuf>,
     expiry: FileExpiry,
 ) -> (Vec<FileError>, Option<PathBuf>) {
-    let emptied = find_emptied(plan, in_place);
+    if in_place.is_empty() {
+        return (Vec::new(), None);
+    }
+    let emptied = find_emptied(plan, |file| in_place.contains(file));
     if emptied.is_empty() {
         return (Vec::new(), None);
     }
@@ -73,14 +77,16 @@ pub(super) fn keep(
     (restorer.errors, restorer.unfit)
 }
 
-/// Those of the `files` that are empty lists in `plan`, except network lists that only grant access.
-fn find_emptied(plan: &Plan, files: &BTreeSet<PathBuf>) -> BTreeSet<PathBuf> {
+fn emptied_problem(file: &Path) -> Problem {
+    let file = file.display();
+    Problem::new(format!("{file} was emptied in place, so its previous entries apply"), HINT)
+}
+
+/// The candidate files that are empty lists in `plan`, except network lists that only grant access.
+fn find_emptied(plan: &Plan, is_candidate: impl Fn(&Path) -> bool) -> BTreeSet<PathBuf> {
     let mut emptied = BTreeSet::new();
-    if files.is_empty() {
-        return emptied;
-    }
     read_material(plan, |material| {
-        let Some(file) = material.files().pop().filter(|file| files.contains(file)) else { return };
+        let Some(file) = material.files().pop().filter(|file| is_candidate(file)) else { return };
         // A locked user or a revoked key shows that the writer has succeeded.
         let is_emptied = match &material {
             Material::Users(list) => list.users.count() == 0 && !user_file::has_entries(&file),
@@ -168,13 +174,7 @@ impl Restorer {
     /// Returns the error to report, or `None` if `material` stays as it is.
     fn restore_entries(&mut self, material: Material<'_>, file: &Path) -> Option<MaterialError> {
         let PreviousLists { users, keys, networks, overrides } = &mut self.previous;
-        let problem = || {
-            let file = file.display();
-            Problem::new(
-                format!("{file} was emptied in place, so its previous entries apply"),
-                HINT,
-            )
-        };
+        let problem = || emptied_problem(file);
         match material {
             Material::Users(list) => {
                 let previous = users.iter_mut().find(|previous| previous.path == file)?;

@@ -135,3 +135,41 @@ fn edit_of_a_limit_is_rejected_if_the_previous_overrides_do_not_fit() {
     assert!(keep(OVERRIDES.replace('9', "10")).is_ok());
     assert!(keep(OVERRIDES.replace("1m", "1h")).unwrap_err().contains("tidegate reload"));
 }
+
+#[test]
+fn restart_keeps_a_list_that_is_emptied_in_place_but_loads_a_renamed_one() {
+    for (settings, entries) in [(DENY, NETWORK), (OVERRIDES, "acme 0\n")] {
+        let fixture = Fixture::new(settings, entries);
+        let saved = fixture.running.lists_to_save(Vec::new());
+        fs::write(fixture.list(), "").unwrap();
+        let saved = fixture.running.lists_to_save(saved);
+
+        let (mut plan, writes) = (load(fixture.dir.path(), settings), WriteMonitor::default());
+        let errors = plan.restore_emptied_lists(|| saved, &writes).unwrap();
+        assert!(plan == fixture.running, "{settings}");
+        let refresh = plan.refresh_complete_files(&writes);
+        assert_eq!((errors.len(), refresh.changed, &refresh.errors), (1, vec![], &errors));
+
+        fs::write(fixture.list(), entries).unwrap();
+        let saved = plan.lists_to_save(Vec::new());
+        fs::write(fixture.dir.path().join("new"), "").unwrap();
+        fs::rename(fixture.dir.path().join("new"), fixture.list()).unwrap();
+        let mut plan = load(fixture.dir.path(), settings);
+        assert_eq!(plan.restore_emptied_lists(|| saved, &writes), Ok(Vec::new()), "{settings}");
+        assert!(descriptions(&plan)[0].starts_with("0 "), "{settings}");
+    }
+}
+
+#[test]
+fn restart_restores_no_list_that_only_grants_access_and_no_overrides_that_do_not_fit() {
+    let restart = |before: &str, entries: &str, after: &str| {
+        let fixture = Fixture::new(before, entries);
+        let saved = fixture.running.lists_to_save(Vec::new());
+        fs::write(fixture.list(), "").unwrap();
+        load(fixture.dir.path(), after).restore_emptied_lists(|| saved, &fixture.writes)
+    };
+    let allow = "access: { allow: [listed] }";
+    assert_eq!(restart(allow, NETWORK, allow), Ok(Vec::new()));
+    let by_client = OVERRIDES.replace("header:k", "client");
+    assert!(restart(OVERRIDES, "acme 0\n", &by_client).unwrap_err().contains("do not fit"));
+}

@@ -279,10 +279,18 @@ impl<'a> OverrideReader<'a> {
 ///
 /// Returns the read error, or errors for the invalid lines.
 pub(crate) fn with_file(plan: &OverridePlan, path: &Path) -> Result<OverridePlan, Vec<Problem>> {
-    let text = match open(path).and_then(|file| read_text(file, MAX_BYTES)) {
-        Ok(text) => text,
-        Err(error) => return Err(vec![unreadable_file(path, &error)]),
-    };
+    match open(path).and_then(|file| read_text(file, MAX_BYTES)) {
+        Ok(text) => with_text(plan, path, &text),
+        Err(error) => Err(vec![unreadable_file(path, &error)]),
+    }
+}
+
+/// Like [`with_file`], for a `text` that has already been read.
+pub(super) fn with_text(
+    plan: &OverridePlan,
+    path: &Path,
+    text: &str,
+) -> Result<OverridePlan, Vec<Problem>> {
     let mut reader = OverrideReader::new(&plan.syntax);
     // Equal quotas share one value, whether they are inline or in the file.
     for inline in &plan.inline {
@@ -290,7 +298,7 @@ pub(crate) fn with_file(plan: &OverridePlan, path: &Path) -> Result<OverridePlan
             reader.quotas.insert(quota.tier_name(), Arc::clone(quota));
         }
     }
-    let from_file = reader.parse(&text).map_err(|errors| with_locations(path, errors))?;
+    let from_file = reader.parse(text).map_err(|errors| with_locations(path, errors))?;
     let (inline, syntax) = (plan.inline.clone(), plan.syntax.clone());
     Ok(OverridePlan { inline, file: Some(path.to_owned()), from_file, syntax })
 }

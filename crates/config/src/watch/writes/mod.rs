@@ -83,7 +83,18 @@ struct Version {
 impl WriteMonitor {
     /// Sets the source of events. Call this before [`WriteMonitor::watch`].
     pub fn start(&self, events: WriteEvents) {
-        self.state.lock().events = events;
+        let state = &mut *self.state.lock();
+        state.events = events;
+        for path in Vec::from_iter(state.files.keys().cloned()) {
+            state.track(&path);
+        }
+    }
+
+    /// Records that the current version of `path` was written in place before this process started.
+    pub(crate) fn assume_written_in_place(&self, path: &Path) {
+        let state = &mut *self.state.lock();
+        let file = state.track(path);
+        (file.accepted, file.is_written_in_place) = (Version::read(path), true);
     }
 
     /// Replaces the set of files with the files of `watchers`. The first watcher takes precedence if

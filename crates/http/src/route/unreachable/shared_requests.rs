@@ -141,7 +141,7 @@ fn has_shared_path<'p>(
     let required = pair.map(|(side, route)| &side.plans[route].path);
     let [stem, other_stem] = pair.map(|(side, route)| side.stems[route].as_str());
     let mut excluded = Vec::new();
-    // One stem starts with the other, so the greater one is the longer one.
+    // The shorter stem is a prefix of the longer stem, so the longer stem sorts last.
     while let Some(path) = search.find(stem.max(other_stem), &required, &excluded)? {
         match pair.iter().find_map(|(side, route)| side.winner(*route, request, &path)) {
             // The search and the route can disagree if the routers use different forms of the path.

@@ -92,7 +92,8 @@ impl Reloader {
             return None;
         }
         self.reload_status.record_start();
-        Some(self.finish_reload(path, loaded, Trigger::Automatic).await)
+        let reload = Box::pin(self.finish_reload(path, loaded, Trigger::Automatic));
+        Some(caller::scope(self.reload_status.take_caller(), reload).await)
     }
 
     /// Applies or rejects the result of a load. The caller must hold `reload_lock`.

@@ -2,9 +2,11 @@
 
 mod config_file;
 mod referenced_files;
+mod saved_lists;
 
 pub(crate) use self::config_file::Reloader;
 pub(crate) use self::referenced_files::FileRefresher;
+pub(crate) use self::saved_lists::SavedLists;
 
 const LOG_TARGET: &str = "tidegate::node::reload";
 
@@ -17,8 +19,8 @@ pub(crate) const PIPE_RELOAD_ERROR: &str =
 pub(crate) enum Trigger {
     /// A command, which loads the files as they are.
     Requested,
-    /// The node itself or a signal, neither of which may load a file that is being written. Log
-    /// rotation sends signals at any time.
+    /// The node itself, a signal or `systemctl reload`, none of which may load a file that is being
+    /// written or has been emptied. Log rotation and certificate renewals run at any time.
     Automatic,
 }
 

@@ -9,7 +9,7 @@ use tidegate_base::common::time;
 use tidegate_config::{FileError, FileFingerprints, FileKind, Plan, Refresh, WriteMonitor};
 use tokio::task::spawn_blocking;
 
-use super::{LOG_TARGET, ReloadOutcome, Trigger, log_error_lines};
+use super::{LOG_TARGET, ReloadOutcome, SavedLists, Trigger, log_error_lines};
 use crate::change::activator::PlanActivator;
 use crate::change::reload_status::ReloadStatus;
 use crate::services::certificate_fallbacks::CertificateFallbacks;
@@ -28,6 +28,7 @@ pub(crate) struct FileRefresher {
     pub(crate) gossip_keys: Arc<GossipKeys>,
     pub(crate) rejections: Mutex<Vec<Rejection>>,
     pub(crate) writes: Arc<WriteMonitor>,
+    pub(crate) saved_lists: SavedLists,
 }
 
 /// A file whose previous content stays in use.
@@ -99,12 +100,29 @@ impl FileRefresher {
     /// The plan cannot use these entries.
     pub(super) fn keep_emptied_lists(&self, plan: &mut Plan) -> Result<(), String> {
         let errors = plan.keep_emptied_lists(&self.node.config.plan(), &self.writes)?;
+        self.report_emptied(errors);
+        Ok(())
+    }
+
+    /// Like [`FileRefresher::keep_emptied_lists`], for the first plan and the saved entries.
+    ///
+    /// # Errors
+    /// The plan cannot use these entries.
+    pub(crate) fn restore_emptied_lists(&self, plan: &mut Plan) -> Result<(), String> {
+        let errors = plan.restore_emptied_lists(|| self.saved_lists.load(), &self.writes)?;
+        if !errors.is_empty() {
+            self.reload_status.record_activation(&plan.digest);
+            self.report_emptied(errors);
+        }
+        Ok(())
+    }
+
+    fn report_emptied(&self, errors: Vec<FileError>) {
         let emptied = Vec::from_iter(errors.into_iter().map(Rejection::from));
         log_rejections(&emptied);
         let mut rejections = self.rejections.lock();
         rejections.retain(|rejection| !rejection.is_emptied);
         rejections.extend(emptied);
-        Ok(())
     }
 
     /// Checks that a new process, which loads the files as they are, would not load an emptied list.

@@ -12,7 +12,7 @@ use crate::change::activator::PlanActivator;
 use crate::change::check::ChangeCheck;
 use crate::change::moved_pools::MovedPools;
 use crate::change::obsolete_overrides::ObsoleteOverrides;
-use crate::change::reload::{FileRefresher, Reloader};
+use crate::change::reload::{FileRefresher, Reloader, SavedLists};
 use crate::services::Reloadables;
 use crate::services::gossip_keys::{GossipKeys, KeyComparison, RotationParticipant, SavedKeys};
 use crate::shared_config::{Replicator, SharedConfigService};
@@ -106,6 +106,7 @@ impl Changes {
             gossip_keys: gossip_keys.clone(),
             rejections: Mutex::default(),
             writes: Arc::default(),
+            saved_lists: SavedLists::new(core.node.config.clone()),
         });
         let reloader = Arc::new(Reloader {
             node: core.node.clone(),

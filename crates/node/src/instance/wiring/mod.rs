@@ -114,6 +114,7 @@ pub(super) fn services(
         Box::new(features.notifier.clone()),
         Box::new(serving.fallbacks.clone()),
         Box::new(serving.user_names.clone()),
+        Box::new(changes.files.saved_lists.clone()),
         Box::new(features.quic_resets.clone()),
         Box::new(stores.lockouts.clone()),
         Box::new(stores.last_backup.clone()),

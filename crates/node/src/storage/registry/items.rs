@@ -26,6 +26,7 @@ pub const ITEMS: &[Item] = &[
     DISCOVERY,
     JWT_KEYS,
     USER_PREFIXES,
+    LISTS,
     ROTATED_KEYS,
     QUIC_SECRET,
     SESSION_SECRET,
@@ -253,6 +254,16 @@ pub const USER_PREFIXES: Item = Item {
     name: "user-prefixes.json",
     contents: "the prefixes of user names",
     scope: Scope::Cluster,
+    repair: Repair::Monitor,
+    damage: Damage::Discard,
+    backup: Backup::Omit,
+};
+
+/// Describes files of this host by their paths and inodes.
+pub const LISTS: Item = Item {
+    name: "lists.json",
+    contents: "the entries of network files and overrides files",
+    scope: Scope::Host,
     repair: Repair::Monitor,
     damage: Damage::Discard,
     backup: Backup::Omit,

@@ -56,7 +56,7 @@ pub(in crate::upstream) struct Update {
     pub(in crate::upstream) result: Result<Records, Failure>,
     pub(in crate::upstream) reassigned: Reassigned,
     /// When the successful lookup started, or since when the lookups have failed without a break.
-    /// It is `None` while they have failed only because the Docker daemon is down.
+    /// The value is `None` while the lookups have failed only because the Docker daemon is down.
     pub(in crate::upstream) since: Option<Instant>,
 }
 
