@@ -436,3 +436,47 @@ fn stop(mut node: Node) {
     node.send_signal("-TERM");
     assert!(node.wait_for_exit(TIMEOUT).expect("the node did not exit").success());
 }
+
+#[test]
+fn init_keeps_the_state_out_of_the_tree_unless_it_is_already_there_or_in_a_container() {
+    let temp = tempfile::tempdir().unwrap();
+    let dir = temp.path();
+    fs::create_dir_all(dir.join("used/state")).unwrap();
+    for options in ["--cluster", "--domain example.com"] {
+        for (site, state_variable, expected) in [
+            ("new", None, in_home(dir, "new/lb.state")),
+            ("used", None, dir.join("used/state")),
+            ("container", Some(dir.join("volume")), dir.join("container/state")),
+        ] {
+            fs::create_dir_all(dir.join(site)).unwrap();
+            let config = dir.join(site).join("lb.yaml");
+            let instance = Instance { state_variable, ..Instance::with_home(dir, config) };
+            let output = instance.cli(&format!("init FILE --force {options}"));
+            let shown = instance.cli("config show FILE").replace("/./", "/");
+            assert!(
+                shown.contains(expected.to_str().unwrap()),
+                "{site} {options}: {output}{shown}"
+            );
+        }
+    }
+}
+
+#[test]
+fn first_start_after_a_release_without_saved_prefixes_compares_users_with_the_last_good_copy() {
+    let dir = tempfile::tempdir().unwrap();
+    let instance = Instance::new(dir.path().join("lb.yaml"));
+    fs::write(dir.path().join("secret"), "0123456789abcdef".repeat(2)).unwrap();
+    let configure = |issuers: &[&str]| {
+        let issuer = |name| format!("{{ issuer: {name}, audience: api, secret_file: secret }}");
+        let issuers = Vec::from_iter(issuers.iter().map(issuer)).join(", ");
+        write(&instance.config, &format!("auth: {{ jwt: [{issuers}] }}"), "state_dir: state");
+    };
+    let last_good = dir.path().join("last-good");
+    let options = ["--last-good", last_good.to_str().unwrap()];
+    configure(&["a"]);
+    stop(instance.start_with(&options));
+    fs::remove_file(dir.path().join("state/user-prefixes.json")).unwrap();
+    configure(&["a", "b"]);
+    let _node = instance.start_with(&options);
+    assert!(becomes_true(TIMEOUT, || instance.cli("status").contains("would rename the users")));
+}

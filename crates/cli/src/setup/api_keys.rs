@@ -187,7 +187,10 @@ fn add(path: &Path, user: &str, settings: &[(String, String)]) -> Result<(), Cli
     print_note(format_args!("added the key with ID {id} to {path}; it cannot be shown again"));
     // The key may have copied a mark from the user's last row.
     let claims = ApiKeys::parse(&edited).ok().and_then(|keys| keys.verify(key.as_bytes()));
-    for name in claims.iter().flat_map(|claims| claims.inactive_marks()) {
+    for name in claims
+        .iter()
+        .flat_map(|claims| claims.inactive_marks(tidegate_base::common::time::unix_ms()))
+    {
         let name = text::masked(name);
         print_note(format_args!("`{name}` marks the key as inactive; edit that cell to enable it"));
     }

@@ -47,6 +47,11 @@ pub fn default_for(config: &Path) -> PathBuf {
     in_home.unwrap_or(beside)
 }
 
+/// Whether [`default_for`] selects a directory below `$XDG_STATE_HOME`.
+pub fn is_default_in_home(config: &Path) -> bool {
+    from_environment().is_none() && default_for(config) != beside(config)
+}
+
 /// The default directory of the node that runs `config` in another process. A command lacks the
 /// environment of the packaged service, so it recognizes that service by its configuration.
 pub fn default_of_service(config: &Path) -> PathBuf {

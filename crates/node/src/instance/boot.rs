@@ -13,6 +13,7 @@ use crate::admin::node_api::AdminView;
 use crate::admin::overview::{itemized_overview, record_traffic};
 use crate::admin::peer_queries::serve_peer_queries;
 use crate::admin::servers::ControlListeners;
+use crate::change::user_names::RuleUsers;
 use crate::instance::Node;
 use crate::lifecycle::boot_error::BootError;
 use crate::lifecycle::startup_wait::wait_for_peers;
@@ -32,6 +33,8 @@ pub(crate) struct RunLoop {
     /// Set if this process is the successor of a running one.
     pub(crate) takeover: Option<Arc<Takeover>>,
     pub(crate) config_from_pipe: bool,
+    /// The users of the last good configuration, if their prefixes have not been saved.
+    pub(crate) earlier_users: Vec<RuleUsers>,
     /// Fail instead of starting without rules if the stored revision does not fit the configuration.
     pub(crate) requires_revision: bool,
 }
@@ -90,6 +93,9 @@ impl Node {
         let old_processes = Arc::clone(&self.core.old_processes);
         self.core.overrides.on_change(move || old_processes.overrides_changed());
         self.changes.files.record_startup_errors();
+        if let Some(run_loop) = &run_loop {
+            self.serving.user_names.assume_earlier(&run_loop.earlier_users);
+        }
         let mut control_listeners = Some(inputs.control_listeners);
         // A successor leaves probes to the running process until it is ready itself.
         if !self.core.node.phase.is_successor

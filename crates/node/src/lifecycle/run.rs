@@ -15,6 +15,7 @@ use super::last_good::LastGoodStore;
 use super::logging::{self, LogHandle, log_warnings};
 use super::signals::{ReloadSignals, StopSignals};
 use super::upgrade::{Role, Takeover, run_launcher};
+use crate::change::user_names::{UserNames, users_of};
 use crate::instance::{ConfigFiles, Node, RunLoop};
 
 const LOG_TARGET: &str = "tidegate::node::run";
@@ -151,7 +152,12 @@ async fn serve(
         }
     };
     let binary = Takeover::binary(takeover.as_deref());
+    let last_good = match &config.last_good {
+        Some(store) if UserNames::lack_record(&plan) => store.peek(config.path),
+        _ => None,
+    };
     let run_loop = RunLoop {
+        earlier_users: last_good.map(|plan| users_of(&plan)).unwrap_or_default(),
         takeover: takeover.clone(),
         config_from_pipe: config.watcher.is_none(),
         requires_revision: false,

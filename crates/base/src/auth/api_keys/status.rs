@@ -22,13 +22,16 @@ const INACTIVE_STATES: [&str; 11] = [
     "disabled",
     "deleted",
 ];
+const TEMPORARY_STATES: [&str; 5] = ["inactive", "suspended", "blocked", "banned", "locked"];
+/// How far a time zone can be ahead of UTC.
+const MAX_ZONE_OFFSET_MS: u64 = 14 * 3_600_000;
 /// Further values of a status. As names, they often describe a subscription that is still paid for.
 const INACTIVE_STATUSES: [&str; 7] =
     ["expired", "canceled", "cancelled", "closed", "paused", "frozen", "false"];
 
 /// Whether the claim with this lowercase `name` and `value` marks its key as inactive. An empty
-/// value marks nothing, because it is a missing claim.
-pub(in crate::auth) fn marks_inactive(name: &str, value: &str) -> bool {
+/// value marks nothing, because it is a missing claim. A time takes effect once `now_ms` reaches it.
+pub(in crate::auth) fn marks_inactive(name: &str, value: &str, now_ms: u64) -> bool {
     match without_qualifiers(name) {
         "active" | "activated" | "enabled" | "valid" => {
             parse_flag(value) == Some(false) || is_inactive_status(value)
@@ -37,8 +40,10 @@ pub(in crate::auth) fn marks_inactive(name: &str, value: &str) -> bool {
         "status" | "state" => is_inactive_status(value),
         name => {
             let state = name.strip_suffix("at").or_else(|| name.strip_suffix("on")).unwrap_or(name);
+            // A time in a column such as `banned` may be the end of that state.
+            let is_due = |time_ms| time_ms <= now_ms || TEMPORARY_STATES.contains(&name);
             INACTIVE_STATES.contains(&state.trim_end_matches(SEPARATORS))
-                && (parse_flag(value) == Some(true) || is_time(value))
+                && (parse_flag(value) == Some(true) || parse_time(value).is_some_and(is_due))
         }
     }
 }
@@ -62,11 +67,20 @@ fn is_inactive_status(value: &str) -> bool {
     is_one_of(value, &INACTIVE_STATES) || is_one_of(value, &INACTIVE_STATUSES)
 }
 
-/// Whether `value` is a date or a Unix time. MySQL and Go write the years 0 and 1 for "never".
-fn is_time(value: &str) -> bool {
-    let is_unix_time = value.len() >= 10 && value.bytes().all(|byte| byte.is_ascii_digit());
-    let is_date = || expiry::parse(value).is_some_and(|time| time != expiry::NEVER);
-    !value.starts_with("000") && (is_unix_time || is_date())
+/// Parses a date or a Unix time into Unix milliseconds. MySQL and Go write the years 0 and 1 for "never".
+fn parse_time(value: &str) -> Option<u64> {
+    if value.starts_with("000") {
+        return None;
+    }
+    if value.len() >= 10 && value.bytes().all(|byte| byte.is_ascii_digit()) {
+        // Further digits are fractions of a second.
+        return Some(value[..10].parse::<u64>().ok()? * 1000);
+    }
+    let time_ms = expiry::parse(value).filter(|time| *time != expiry::NEVER)?;
+    // A database may write the present in its local time, which must not delay a suspension.
+    let clock = value.get("2030-01-31".len()..)?;
+    let is_local = !clock.is_empty() && !clock.contains(['Z', 'U', '+', '-']);
+    Some(if is_local { time_ms.saturating_sub(MAX_ZONE_OFFSET_MS) } else { time_ms })
 }
 
 fn is_one_of(value: &str, words: &[&str]) -> bool {
@@ -76,6 +90,26 @@ fn is_one_of(value: &str, words: &[&str]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::marks_inactive;
+
+    /// 2026-02-01T00:00:00Z
+    const NOW_MS: u64 = 1_769_904_000_000;
+
+    #[test]
+    fn future_time_marks_a_key_once_it_has_come() {
+        for (name, value, is_marked_now) in [
+            ("terminated_at", "2026-02-02", false),
+            ("terminated", "2026-02-01T00:00:01Z", false),
+            ("suspended_at", "1769904001", false),
+            ("suspended_at", "1769904001000", false),
+            ("suspended_at", "2026-02-01 14:01:00", false),
+            ("suspended_at", "2026-02-01 14:00:00", true),
+            ("suspended_at", "1769904000000000", true),
+            ("banned", "2026-02-02", true),
+        ] {
+            assert_eq!(marks_inactive(name, value, NOW_MS), is_marked_now, "{name}={value}");
+            assert!(marks_inactive(name, value, NOW_MS + 86_400_000), "{name}={value}");
+        }
+    }
 
     #[test]
     fn only_claims_about_the_key_or_its_owner_mark_it() {
@@ -90,7 +124,7 @@ mod tests {
         for (claims, expected) in [(inactive, true), (active, false)] {
             for claim in claims.split(',') {
                 let (name, value) = claim.split_once('=').unwrap();
-                assert_eq!(marks_inactive(name, value), expected, "{claim}");
+                assert_eq!(marks_inactive(name, value, NOW_MS), expected, "{claim}");
             }
         }
     }

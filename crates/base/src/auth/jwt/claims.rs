@@ -139,10 +139,12 @@ impl Claims {
         self.api_key.as_ref().map(|(id, _)| *id)
     }
 
-    /// The lowercase names of the claims that mark an API key as inactive.
-    pub fn inactive_marks(&self) -> impl Iterator<Item = &str> {
+    /// The lowercase names of the claims that mark an API key as inactive at `now_ms`.
+    pub fn inactive_marks(&self, now_ms: u64) -> impl Iterator<Item = &str> {
         let claims = self.api_key.iter().flat_map(|(_, row)| row.claims());
-        claims.filter(|(name, value)| marks_inactive(name, value)).map(|(name, _)| name)
+        claims
+            .filter(move |(name, value)| marks_inactive(name, value, now_ms))
+            .map(|(name, _)| name)
     }
 
     /// The `sub` claim of a JWT. Some issuers write it as a number.

@@ -158,6 +158,16 @@ impl Location {
         LOCK.path(&default).exists().then(|| default.to_string_lossy().into_owned())
     }
 
+    /// Like [`Location::state_setting`], for a node that cannot work without its state. `None` stands for
+    /// the default directory outside the configuration's tree.
+    pub(super) fn essential_state_setting(&self, file: &Path) -> Option<String> {
+        const IN_TREE: &str = "./state";
+        let is_in_use = tidegate_config::base_dir(file).join(IN_TREE).is_dir();
+        // A container sets the variable, and may have a volume only for its configuration.
+        let is_needed = is_in_use || !state_dir::is_default_in_home(file);
+        self.state_setting(file).or_else(|| is_needed.then(|| IN_TREE.to_owned()))
+    }
+
     pub(super) fn owner_ids(&self) -> Option<(u32, u32)> {
         self.key_owner.as_ref().map(|user| (user.uid, user.gid))
     }
@@ -208,8 +218,9 @@ fn render_validated(
         token: has_token.then_some(token::FILE_NAME),
     };
     let text = text::render(options, paths);
-    // ACME requires a state directory, which each node provides for applied rules.
-    let node_settings = if options.contents == Contents::Rules { "state_dir: state\n" } else { "" };
+    // ACME and shared rules require a state directory, and `parse` knows no default.
+    let has_state_dir = options.contents != Contents::Rules && location.state_dir.is_some();
+    let node_settings = if has_state_dir { "" } else { "state_dir: state\n" };
     // A secret stands in for a key file that does not exist yet.
     let stand_in = format!("  secret: \"{}\"\n", "x".repeat(32));
     let complete = text.replace(text::NO_KEYS_NOTE, &stand_in) + node_settings;
@@ -332,7 +343,12 @@ fn write_files(options: &InitOptions, location: &Location) -> Result<Vec<String>
     if has_token {
         output.extend(prepare_tokens(dir, location)?);
     }
-    let state_setting = location.state_setting(file);
+    let state_setting = if options.contents == Contents::NodeAndRules && options.domains.is_empty()
+    {
+        location.state_setting(file)
+    } else {
+        location.essential_state_setting(file)
+    };
     let paths = text::Paths {
         state_dir: state_setting.as_deref(),
         keys: keys.as_ref().map(|_| Path::new(KEYS_FILE_NAME)),

@@ -6,9 +6,6 @@ use std::path::Path;
 
 use super::{Contents, InitOptions};
 
-/// The state directory outside the package's layout, for settings that require one.
-pub(in crate::setup) const DEFAULT_STATE_DIR: &str = "./state";
-
 pub(in crate::setup) const HEADER: &str = "\
 # Validate this file with `tidegate check`. A running node reloads it automatically when it changes.
 # Run `tidegate reload` to wait for the reload and see what changed.
@@ -72,7 +69,6 @@ pub(super) struct Paths<'a> {
 
 /// Renders the file for `options`.
 pub(super) fn render(options: &InitOptions, paths: Paths<'_>) -> String {
-    let required_state_dir = paths.state_dir.unwrap_or(DEFAULT_STATE_DIR);
     let header = if options.contents == Contents::Rules { RULES_HEADER } else { HEADER };
     let mut text = format!("{header}\n");
     match options.contents {
@@ -86,12 +82,14 @@ pub(super) fn render(options: &InitOptions, paths: Paths<'_>) -> String {
                 let _ =
                     writeln!(text, "  read_token_file: {}   # for Prometheus", yaml_quote(file));
             }
-            add_cluster(&mut text, options, Some(required_state_dir), paths.keys);
+            add_cluster(&mut text, options, paths.state_dir, paths.keys);
             text += "  shared_config: true\n";
         }
         Contents::NodeAndRules => {
-            if !options.domains.is_empty() {
-                let dir = yaml_quote(required_state_dir);
+            if let Some(dir) = paths.state_dir
+                && !options.domains.is_empty()
+            {
+                let dir = yaml_quote(dir);
                 let _ =
                     writeln!(text, "state_dir: {dir}   # stores the certificates and their keys\n");
             }

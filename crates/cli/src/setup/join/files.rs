@@ -11,12 +11,13 @@ use tidegate_cluster::replication::join::Admission;
 use tidegate_cluster::transport::keyring::Keyring;
 use tidegate_cluster::transport::keyring::rotated::ActiveKeys;
 use tidegate_config::node_template::{NewNode, NodeTemplate};
+use tidegate_config::state_dir::default_for;
 use tidegate_node::INVITED_MARKER;
 use tidegate_node::registry::ROTATED_KEYS;
 
 use crate::console::{CliError, failed, print, print_note};
 use crate::setup::init::files::back_up;
-use crate::setup::init::text::{DEFAULT_STATE_DIR, HEADER, SHARED_RULES};
+use crate::setup::init::text::{HEADER, SHARED_RULES};
 use crate::setup::init::{InitError, KEYS_FILE_NAME, Location, check_destination, token};
 use crate::setup::service;
 
@@ -78,16 +79,19 @@ impl<'a> Destination<'a> {
         keyring: &Keyring,
     ) -> Result<(), CliError> {
         let location = Location::for_file(self.file);
-        let state_setting = location.state_setting(self.file);
-        let state_dir = state_setting.as_deref().unwrap_or(DEFAULT_STATE_DIR);
-        node.settings.push(("cluster.state_dir", state_dir.to_owned()));
         let secrets = self.secrets(admission)?;
         self.validate(template, node.clone(), &secrets)?;
+        let state_setting = location.essential_state_setting(self.file);
+        let state_dir = match &state_setting {
+            Some(dir) => self.dir.join(dir),
+            None => default_for(self.file),
+        };
+        node.settings.extend(state_setting.map(|dir| ("cluster.state_dir", dir)));
 
         let owner = location.owner_ids();
         // Without the marker, the state of a previous cluster could spread to the new one.
-        if self.dir.join(state_dir).is_dir() {
-            let marker = self.dir.join(state_dir).join(INVITED_MARKER);
+        if state_dir.is_dir() {
+            let marker = state_dir.join(INVITED_MARKER);
             let contents: &[u8] = if self.force { b"force\n" } else { b"" };
             replace(&marker, contents, Access::PRIVATE)
                 .map_err(|error| write_error(&marker, error))?;
@@ -96,7 +100,7 @@ impl<'a> Destination<'a> {
             install(&self.dir.join(name), text.as_bytes(), Access { owner, ..Access::PRIVATE })?;
             node.settings.push((field, name.to_owned()));
         }
-        remove_superseded_keys(&self.dir.join(state_dir), keyring)?;
+        remove_superseded_keys(&state_dir, keyring)?;
         let (settings, warnings) = template.render(&node);
         let text = format!("{HEADER}\n{SHARED_RULES}{settings}");
         install(self.file, text.as_bytes(), config_access(owner))?;
@@ -132,6 +136,8 @@ impl<'a> Destination<'a> {
         mut node: NewNode,
         secrets: &[Secret],
     ) -> Result<(), CliError> {
+        // Shared rules require a state directory, and `parse` knows no default.
+        node.settings.push(("cluster.state_dir", "state".to_owned()));
         for secret in secrets {
             let path = self.staging_dir.join(secret.name);
             create(&path, secret.text.as_bytes(), Access::PRIVATE)

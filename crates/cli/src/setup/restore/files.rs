@@ -9,11 +9,12 @@ use tidegate_base::common::time;
 use tidegate_base::common::whole_file::Access;
 use tidegate_cluster::state::StateDir;
 use tidegate_config::node_template::NewHost;
+use tidegate_config::state_dir::default_for;
 use tidegate_node::backup::{Contents, exclude_state};
 use tidegate_node::registry::{self, BEFORE_RESTORE, Entry, GIT_IGNORE, ITEMS, LOCK, Scope};
 
 use crate::console::{CliError, failed, print, print_note};
-use crate::setup::init::text::{DEFAULT_STATE_DIR, HEADER};
+use crate::setup::init::text::HEADER;
 use crate::setup::init::{InitError, Location, check_destination};
 use crate::setup::join::files::{config_access, install, write_error};
 use crate::setup::service;
@@ -32,8 +33,9 @@ pub(super) struct Destination<'a> {
 impl<'a> Destination<'a> {
     pub(super) fn check(file: &'a Path, force: bool) -> Result<Self, CliError> {
         let (dir, location) = (check_destination(file).map_err(failed)?, Location::for_file(file));
-        let state_setting =
-            location.state_setting(file).unwrap_or_else(|| DEFAULT_STATE_DIR.to_owned());
+        // The file names the default too, because a node with another environment would miss the state.
+        let default = || default_for(file).to_string_lossy().into_owned();
+        let state_setting = location.essential_state_setting(file).unwrap_or_else(default);
         let state_dir = dir.join(&state_setting).components().collect();
         let destination =
             Destination { file, dir, state_setting, state_dir, owner: location.owner_ids() };

@@ -6,15 +6,13 @@ mod prefixes;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tidegate_config::Plan;
 
-pub(crate) use self::prefixes::check_user_names;
-use self::prefixes::{RuleUsers, check, users_of};
+use self::prefixes::check;
+pub(crate) use self::prefixes::{RuleUsers, check_user_names, renaming_in_rollback, users_of};
 use crate::lifecycle::boot_error::BootError;
 use crate::services::{Drain, Hook, Prepare, Reload, Reloadable, Service, done};
 use crate::storage::registry::{Item, USER_PREFIXES};
@@ -31,8 +29,6 @@ const POLICY: SavePolicy = SavePolicy {
 /// Remembers how the latest rules name their users.
 pub(crate) struct UserNames {
     file: Arc<StateFile<CurrentUsers>>,
-    /// Whether the running rules come from a revision.
-    runs_revision: AtomicBool,
 }
 
 struct CurrentUsers(Mutex<Vec<RuleUsers>>);
@@ -41,9 +37,23 @@ impl UserNames {
     pub(crate) fn open(boot_plan: &Plan) -> Self {
         let dir = boot_plan.state_dir.clone();
         let saved = dir.as_ref().map(|dir| json::load(dir, &USER_PREFIXES)).unwrap_or_default();
-        UserNames {
-            file: StateFile::new(dir, POLICY, CurrentUsers(Mutex::new(saved))),
-            runs_revision: AtomicBool::new(false),
+        UserNames { file: StateFile::new(dir, POLICY, CurrentUsers(Mutex::new(saved))) }
+    }
+
+    /// Whether the first plan needs [`UserNames::assume_earlier`], as it does after a release that saved
+    /// no prefixes.
+    pub(crate) fn lack_record(plan: &Plan) -> bool {
+        let is_saved = plan.state_dir.as_ref().is_some_and(|dir| USER_PREFIXES.path(dir).exists());
+        !is_saved && !users_of(plan).is_empty()
+    }
+
+    /// Compares the first plan with the `earlier` users, unless prefixes were saved.
+    pub(crate) fn assume_earlier(&self, earlier: &[RuleUsers]) {
+        let mut current = self.file.source().0.lock();
+        if current.is_empty() {
+            *current = earlier.to_vec();
+            // The first plan may have the same users, and would then cause no save.
+            self.file.mark_changed();
         }
     }
 }
@@ -52,8 +62,10 @@ impl Reloadable for Arc<UserNames> {
     fn prepare(&self, plan: &Plan, step: Prepare) -> Result<(), BootError> {
         let current = self.file.source().0.lock();
         // The coordinator of an apply checks a revision, because every node must follow it. A node
-        // returns from a revision to its own file only in a rollback, which must not fail either.
-        let is_shared = plan.written.has_shared_rules() || self.runs_revision.load(Relaxed);
+        // returns from a revision to its own file only if its first revision is aborted, also by a crash.
+        let follows_cluster = plan.cluster.as_ref().is_some_and(|cluster| cluster.shared_config);
+        let is_return = follows_cluster && current.iter().any(|rule| rule.is_shared);
+        let is_shared = plan.written.has_shared_rules() || is_return;
         if step != Prepare::Validate || is_shared || current.is_empty() {
             return Ok(());
         }
@@ -62,7 +74,6 @@ impl Reloadable for Arc<UserNames> {
 
     fn reload<'a>(&'a self, plan: &'a Plan, step: Reload) -> Hook<'a> {
         if step == Reload::Release {
-            self.runs_revision.store(plan.written.has_shared_rules(), Relaxed);
             let (users, mut current) = (users_of(plan), self.file.source().0.lock());
             if *current != users {
                 *current = users;
@@ -106,7 +117,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn own_file_is_checked_before_the_first_apply() {
+    async fn own_file_is_checked_unless_the_node_returns_to_it_from_a_revision() {
         let dir = tempfile::tempdir().unwrap();
         let load = |second_issuer: &str| {
             let text = format!(
@@ -130,8 +141,21 @@ rules:
         let result = names.prepare(&edited, Prepare::Validate);
         assert!(matches!(result, Err(BootError::RenamedUsers(_))));
 
-        // The rollback of a first revision returns to the file.
-        names.runs_revision.store(true, Relaxed);
-        names.prepare(&edited, Prepare::Validate).unwrap();
+        // A first revision with those users is on probation when the node crashes.
+        let rules = serde_json::json!({
+            "name": "rules.yaml", "variables": {}, "files": {}, "missing_dir": "/nowhere/missing",
+            "texts": [["", "rules: [{ listen: 8080, protocol: http, backends: ['10.0.0.1:80'], auth: { jwt: \
+                [{ issuer: 'https://a.test', audience: api, user_prefix: 'a#' }] } }]"]],
+        });
+        let rules = Arc::new(serde_json::from_value(rules).unwrap());
+        names.reload(&running.with_shared_rules(&rules).unwrap().0, Reload::Release).await;
+        names.file.flush().await;
+        let restarted = Arc::new(UserNames::open(&running));
+        restarted.prepare(&running, Prepare::Validate).unwrap();
+
+        // Leaving the shared configuration is an edit.
+        let mut standalone = running.clone();
+        standalone.node.cluster = None;
+        assert!(restarted.prepare(&standalone, Prepare::Validate).is_err());
     }
 }

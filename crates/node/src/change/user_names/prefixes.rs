@@ -12,10 +12,13 @@ use tidegate_proxy::plan::jwt_plan::{ApiKeySource, JwtPlan};
 
 /// The sources of users in one rule. The field names are a storage format.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
-pub(super) struct RuleUsers {
+pub(crate) struct RuleUsers {
     rule: String,
     listen: Vec<SocketAddr>,
     sources: Vec<SourcePrefix>,
+    /// Whether the rule comes from a revision of the shared configuration.
+    #[serde(default)]
+    pub(super) is_shared: bool,
 }
 
 /// The prefix that one route gives to the users of an issuer or of a set of API keys.
@@ -34,8 +37,21 @@ pub(crate) fn check_user_names(old: &Plan, new: &Plan) -> Result<(), String> {
     check(&users_of(old), &users_of(new))
 }
 
+/// Describes the first renaming that a rollback from `current` to `restored` would cause. A prefix that
+/// the earlier rules state confirms nothing, because their author did not know the current names.
+pub(crate) fn renaming_in_rollback(current: &Plan, restored: &Plan) -> Option<String> {
+    let (old, mut new) = (users_of(current), users_of(restored));
+    new.iter_mut().flat_map(|rule| &mut rule.sources).for_each(|source| source.is_stated = false);
+    let (rule, renamed, previous) = first_renaming(&old, &new)?;
+    Some(format!(
+        "rule {rule} renames the users of {} from `{previous}NAME` to `{}NAME`, which ends their \
+         overrides and restores their quotas",
+        renamed.source, renamed.prefix
+    ))
+}
+
 /// Lists the rules that have JWT, OIDC or API key users.
-pub(super) fn users_of(plan: &Plan) -> Vec<RuleUsers> {
+pub(crate) fn users_of(plan: &Plan) -> Vec<RuleUsers> {
     let mut rules = Vec::new();
     for rule in &plan.rules {
         let Some(http) = &rule.http else { continue };
@@ -47,30 +63,39 @@ pub(super) fn users_of(plan: &Plan) -> Vec<RuleUsers> {
         }
         if !sources.is_empty() {
             let listen = rule.listen.to_vec();
-            rules.push(RuleUsers { rule: rule.name.to_string(), listen, sources });
+            let is_shared = plan.written.has_shared_rules();
+            rules.push(RuleUsers { rule: rule.name.to_string(), listen, sources, is_shared });
         }
     }
     rules
 }
 
-/// Like [`check_user_names`]. A rule continues each old rule that has its name or one of its addresses.
+/// Like [`check_user_names`].
 pub(super) fn check(old: &[RuleUsers], new: &[RuleUsers]) -> Result<(), String> {
-    for rule in new {
+    let Some((rule, renamed, previous)) = first_renaming(old, new) else { return Ok(()) };
+    Err(format!(
+        "rule {rule}: this configuration would rename the users of {} from `{previous}NAME` to \
+         `{}NAME`, so they would lose their quota usage and overrides; add \
+         `user_prefix: {previous:?}` there to keep their names, or state the new prefix",
+        renamed.source, renamed.prefix
+    ))
+}
+
+/// The rule, the source and the previous prefix. A rule continues each old rule that has its name or one
+/// of its addresses.
+fn first_renaming<'a>(
+    old: &'a [RuleUsers],
+    new: &'a [RuleUsers],
+) -> Option<(&'a str, &'a SourcePrefix, &'a str)> {
+    new.iter().find_map(|rule| {
         let is_predecessor = |other: &&RuleUsers| {
             other.rule == rule.rule
                 || other.listen.iter().any(|address| rule.listen.contains(address))
         };
         let earlier = old.iter().filter(is_predecessor).flat_map(|other| &other.sources);
-        if let Some((renamed, previous)) = find_renamed(earlier, &rule.sources) {
-            return Err(format!(
-                "rule {}: this configuration would rename the users of {} from `{previous}NAME` to \
-                 `{}NAME`, so they would lose their quota usage and overrides; add \
-                 `user_prefix: {previous:?}` there to keep their names, or state the new prefix",
-                rule.rule, renamed.source, renamed.prefix
-            ));
-        }
-    }
-    Ok(())
+        let (renamed, previous) = find_renamed(earlier, &rule.sources)?;
+        Some((rule.rule.as_str(), renamed, previous))
+    })
 }
 
 /// The first of `sources` whose default prefix differs from the `earlier` one, with that prefix. A

@@ -23,6 +23,7 @@ use tidegate_config::{FileCopies, Loaded, Plan, Source, state_dir};
 
 pub(crate) use self::retry::RetrySchedule;
 pub(crate) use self::saving::LastGoodSaver;
+use crate::storage::registry::LAST_GOOD;
 
 const FILE_NAME: &str = "last-good.json";
 const TEMP_FILE_NAME: &str = "last-good.json.new";
@@ -176,6 +177,22 @@ impl LastGoodStore {
             }
         };
         Ok((loaded, saved.saved_at))
+    }
+
+    /// The copy in the state directory of `plan`, where the packages keep it.
+    pub(crate) fn load_from_state_dir(plan: &Plan) -> Option<Plan> {
+        let store = LastGoodStore::new(&LAST_GOOD.path(plan.state_dir.as_deref()?));
+        Some(store.load(Path::new(FILE_NAME)).ok()?.0.plan)
+    }
+
+    /// Loads the saved text with the current files. Nothing is extracted, because a running process may
+    /// be using the extracted copies.
+    pub(crate) fn peek(&self, path: &Path) -> Option<Plan> {
+        let saved = self.read().ok()?;
+        let source = saved.source.with_default_state_dir(Some(state_dir::default_for(path)));
+        let loaded =
+            source.load(&tidegate_config::display_name(path), &saved.dir, &FileCopies::new());
+        Some(loaded.ok()?.plan)
     }
 
     fn read(&self) -> io::Result<SavedConfig> {

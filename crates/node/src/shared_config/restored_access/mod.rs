@@ -18,6 +18,7 @@ use tidegate_config::bundle::WrittenRules;
 
 use self::comparison::{Opening, find_openings};
 use self::pairs::{Pair, Target};
+use crate::change::user_names::renaming_in_rollback;
 
 /// Maximum number of openings that the error describes.
 const MAX_OPENINGS: usize = 5;
@@ -37,11 +38,12 @@ pub(super) fn check_access(
 ) -> Result<(), String> {
     let rules = pairs::by_rule(current, restored);
     let openings = Vec::from_iter(rules.iter().flat_map(|pairs| find_openings(pairs)));
-    if openings.is_empty() {
+    let renaming = renaming_in_rollback(current, restored);
+    if openings.is_empty() && renaming.is_none() {
         return Ok(());
     }
     let written = WrittenRules::of(current).zip(WrittenRules::of(restored));
-    let mut descriptions = Vec::new();
+    let mut descriptions = Vec::from_iter(renaming);
     for opening in openings.iter().take(MAX_OPENINGS) {
         let lines = written.as_ref().map(|written| locate(opening, written, revision));
         let rule = &opening.pair.restored.rule.name;

@@ -162,3 +162,14 @@ rules:
     }
     assert!(!error.contains("-value") && !error.contains("acme"), "{error}");
 }
+
+#[test]
+fn rollback_that_renames_users_is_rejected() {
+    let with_prefix =
+        |prefix: &str| JWT.replace("audience", &format!("user_prefix: '{prefix}', audience"));
+    for restored in [JWT.to_owned(), with_prefix("old#")] {
+        let error = check(&with_prefix("new#"), &restored).unwrap_err();
+        assert!(error.contains("from `new#NAME`") && error.contains("--restore-files"), "{error}");
+    }
+    assert_eq!(check(&with_prefix(""), JWT), Ok(()));
+}

@@ -193,7 +193,7 @@ impl JwtAuth {
         if claims.is_expired(now_ms) {
             return Err(TokenError::ExpiredApiKey);
         }
-        if claims.inactive_marks().any(|name| !self.uses_key_claim(plan, limits, name)) {
+        if claims.inactive_marks(now_ms).any(|name| !self.uses_key_claim(plan, limits, name)) {
             return Err(TokenError::InactiveApiKey);
         }
         Ok(Some(AcceptedToken::new(Credential::ApiKey(claims), plan.user_prefix.clone())))
