@@ -30,6 +30,7 @@ mod metrics;
 mod overrides;
 mod peers;
 mod pool_group;
+mod replicated;
 pub mod services;
 mod shared_config;
 mod sign_in;

@@ -25,6 +25,7 @@ use crate::change::obsolete_overrides::ObsoleteOverrides;
 use crate::change::usage_ids::UsageIdSync;
 use crate::peers::large_responses::LargeResponses;
 use crate::peers::peer_calls::{PeerQuery, ResponseEnvelope, to_json};
+use crate::replicated::{Collections, Replicated as _};
 use crate::services::active_backends::ActiveBackends;
 use crate::services::attendance::Attendance;
 use crate::services::credential_files::CredentialSync;
@@ -41,6 +42,7 @@ use crate::state::ActiveConfig;
 pub(crate) struct QueryServer {
     pub(crate) config: Arc<ActiveConfig>,
     pub(crate) shared_config: Option<Arc<SharedConfig>>,
+    pub(crate) collections: Arc<Collections>,
     pub(crate) maintenance: Arc<Maintenance>,
     pub(crate) credential_files: Arc<CredentialSync>,
     pub(crate) key_comparison: Arc<KeyComparison>,
@@ -123,7 +125,7 @@ impl QueryServer {
                 to_json(&self.maintenance_control.switch_maintenance(enabled, force).await?)
             }
             PeerQuery::MaintenanceRecords(records) => {
-                self.maintenance.merge(records);
+                self.maintenance.add(&records);
                 to_json(&true)
             }
             PeerQuery::StaysReady => {
@@ -132,8 +134,11 @@ impl QueryServer {
             PeerQuery::CredentialFiles => to_json(&self.credential_files.report()),
             PeerQuery::KeyMarks { start } => to_json(&self.credential_files.marks_for_peer(start)),
             PeerQuery::NewKeyMarks { node } => {
-                self.credential_files.record_announcement(&node);
+                self.credential_files.replica.announcing.lock().insert(node.as_str().into());
                 to_json(&true)
+            }
+            PeerQuery::Records { collection, node, digest } => {
+                to_json(&self.collections.respond(&collection, &node, digest).await)
             }
             PeerQuery::Webhook { id, checksum } => to_json(&self.notifier.report(&id, &checksum)),
             PeerQuery::Attendance(summary) => to_json(&self.attendance.respond(summary)),

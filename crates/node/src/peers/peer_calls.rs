@@ -66,6 +66,9 @@ pub(crate) enum PeerQuery {
     KeyMarks { start: usize },
     /// A notice that the node with this name has revocations that the receiver lacks.
     NewKeyMarks { node: String },
+    /// All records of a replicated collection, or null if the node does not share it. The sender has
+    /// this name, and its copy has this digest.
+    Records { collection: String, node: String, digest: Option<u64> },
     /// The node's state of a webhook. The ledger is omitted if it has this checksum.
     Webhook { id: String, checksum: String },
     /// The node's settings, and its register of members if the sender's register differs.

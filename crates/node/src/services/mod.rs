@@ -34,7 +34,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tidegate_base::auth::api_keys::Mark;
 use tidegate_cluster::cache::purges::PurgeSnapshot;
 use tidegate_cluster::replication::join::SavedInvitation;
 use tidegate_discovery::SavedList;
@@ -43,13 +42,11 @@ pub(crate) use self::lifecycle::{
     Drain, Hook, Prepare, Reload, Reloadable, Reloadables, Service, Services, Startup, Upgrade,
     UpgradeCheck, done,
 };
-use crate::sign_in::saved::SavedSession;
+use crate::replicated::EncodedRecords;
 use certificate_fallbacks::SavedCertificate;
 use discovery::EmptyServices;
 use floating_ips::InheritedAddress;
 use jwt_keys::SavedKeySet;
-use maintenance::MaintenanceRecord;
-use webhooks::SavedLedger;
 
 /// The state that the services of a new process have loaded. The names are a wire format.
 #[derive(Default, Serialize, Deserialize)]
@@ -93,16 +90,8 @@ pub(crate) struct InheritedState {
     pub(crate) fallback_certificates: Vec<SavedCertificate>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) discovery: Vec<SavedList>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) webhooks: Vec<SavedLedger>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) purges: Option<PurgeSnapshot>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) maintenance: Vec<MaintenanceRecord>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) key_marks: Vec<Mark>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) sessions: Vec<SavedSession>,
     /// The peers that have locked this node out.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) rejecting_peers: Vec<SocketAddr>,
@@ -115,4 +104,7 @@ pub(crate) struct InheritedState {
     /// The traffic rate of each pool with `prefer_zone`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) zone_rates: BTreeMap<String, u32>,
+    /// The replicated collections, and any fields of other versions.
+    #[serde(flatten)]
+    pub(crate) collections: BTreeMap<String, EncodedRecords>,
 }

@@ -75,7 +75,7 @@ impl Replicator {
         history: Option<&History>,
         restores: Option<u64>,
     ) -> Result<FileChanges, String> {
-        let (staged, marks) = (Arc::clone(staged), self.credential_files.log.current());
+        let (staged, marks) = (Arc::clone(staged), self.credential_files.revocations.current());
         let mut changes =
             run_blocking(move || Ok(FileChanges::new(&staged.base, &staged.plan, &marks))).await?;
         let Some(history) = history else { return Ok(changes) };

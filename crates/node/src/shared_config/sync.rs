@@ -73,7 +73,7 @@ pub(super) async fn run(replicator: Weak<Replicator>) {
 }
 
 impl Exchange for Replicator {
-    const TOPIC: Topic = Topic::SharedConfig;
+    const TOPIC: Topic = Topic(5);
     const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
 
     async fn digest(&self) -> Option<u64> {

@@ -13,6 +13,7 @@ mod refresher;
 pub(crate) mod saved;
 mod secret;
 mod service;
+mod sign_outs;
 mod store;
 #[cfg(test)]
 mod tests;

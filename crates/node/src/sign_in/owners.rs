@@ -15,14 +15,15 @@ use tidegate_base::common::weak_map::WeakMap;
 use tidegate_base::common::{NodeId, stable_hash, time};
 use tidegate_cluster::MemberView;
 use tidegate_cluster::replication::channel::Channel;
-use tidegate_proxy::sessions::{Session, SessionId, SignOut};
+use tidegate_proxy::sessions::{Session, SessionId, Sessions, SignOut};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::ledger::{Claim, Outcome, Verdict};
-use super::store::{self, Request, Response, Store};
+use super::saved::SavedSession;
+use super::store::{Request, Response, Store};
+use crate::replicated::Replica;
 use crate::state::NodeHandles;
-use crate::storage::state_file::StateFile;
 
 /// Time limit for a request that a client waits for.
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -60,9 +61,9 @@ pub(super) struct Grants {
 }
 
 /// Sends requests to the stores of all nodes, including this one.
-pub(super) struct Owners {
+pub(crate) struct Owners {
     pub(super) node: Arc<NodeHandles>,
-    pub(super) file: Arc<StateFile<Store>>,
+    pub(super) store: Store,
     pub(super) channel: Option<Arc<Channel>>,
     /// Each peer has its own permits, so that a frozen peer cannot delay requests to the others.
     permits: Mutex<WeakMap<NodeId, Semaphore>>,
@@ -71,10 +72,11 @@ pub(super) struct Owners {
 impl Owners {
     pub(super) fn new(
         node: Arc<NodeHandles>,
-        file: Arc<StateFile<Store>>,
+        sessions: Arc<Sessions>,
         channel: Option<Arc<Channel>>,
     ) -> Owners {
-        Owners { node, file, channel, permits: Mutex::default() }
+        let store = Store::new(sessions, Replica::new::<Owners>(&node.config.boot_plan));
+        Owners { node, store, channel, permits: Mutex::default() }
     }
 
     /// All running nodes, in the order of their rendezvous hashes for the session `id`.
@@ -143,7 +145,7 @@ impl Owners {
         let Grants { claim, granted, mut silent } = grants;
         let request = Request::Finish { claim, outcome, retention_ms };
         // This node may be no owner, but it is likely to receive the client's next request.
-        store::handle(&self.file, request.clone());
+        self.store.handle(request.clone());
         let responses = self.broadcast(&granted, &request, PEER_TIMEOUT).await;
         for (owner, response) in granted.into_iter().zip(responses) {
             if response.is_none() {
@@ -161,7 +163,7 @@ impl Owners {
         // Several cancelled requests can have the same result. The margin covers rounding.
         let until_ms = time::unix_ms().saturating_add(retention_ms).saturating_sub(1000);
         let previous = session.version.saturating_sub(1);
-        if self.file.source().ledger.lock().lookup(&session.id, previous, until_ms).is_some() {
+        if self.store.ledger.lock().lookup(&session.id, previous, until_ms).is_some() {
             return;
         }
         // No process has this claim, so no lease is released.
@@ -170,9 +172,13 @@ impl Owners {
         self.finish(grants, Some(Outcome::Renewed(session)), retention_ms).await;
     }
 
-    /// Reports a sign-out to all nodes, and returns the newest version of the session among them.
+    /// Reports a sign-out to all nodes and processes, and returns the newest version of the session
+    /// among them.
     pub(super) async fn sign_out(self: Arc<Self>, mut session: Session) -> Session {
-        let request = Request::SignOut { entry: SignOut::of(&session), version: session.version };
+        let entry = SignOut::of(&session);
+        // The worker has inserted the entry already, so the store would not regard it as new.
+        self.store.replica.publish(&[SavedSession::SignOut(entry)]);
+        let request = Request::SignOut { entry, version: session.version };
         for response in self.broadcast(&self.ranked(&session.id), &request, PEER_TIMEOUT).await {
             if let Some(Response::Outcome(Some(Outcome::Renewed(newer)))) = response
                 && newer.version > session.version
@@ -180,6 +186,7 @@ impl Owners {
                 session = newer;
             }
         }
+        self.store.replica.wait_for_other_processes().await;
         session
     }
 
@@ -210,7 +217,7 @@ impl Owners {
             (Target::Peer(member), Some(channel)) if !member.is_local || !is_current => {
                 (member, channel)
             }
-            _ if is_current => return Ok(store::handle(&self.file, request)),
+            _ if is_current => return Ok(self.store.handle(request)),
             _ => return Err("this process has been replaced by an upgrade".to_owned()),
         };
         // Messages travel as payloads, because a list of sign-outs can be too large for a header.
@@ -234,11 +241,17 @@ impl Owners {
 
     /// Handles the payload of a peer's request. Returns `None` for an unknown request, and if the
     /// store has passed to a new process.
-    pub(super) fn serve(&self, payload: &[u8]) -> Option<Bytes> {
-        if self.node.phase.is_superseded() || self.node.phase.is_taking_over() {
+    pub(super) async fn serve(&self, payload: &[u8]) -> Option<Bytes> {
+        let request = serde_json::from_slice(payload).ok()?;
+        // A sign-out counts even during a handover, because the processes pass it on to each other.
+        let is_sign_out = matches!(request, Request::SignOut { .. });
+        if !is_sign_out && (self.node.phase.is_superseded() || self.node.phase.is_taking_over()) {
             return None;
         }
-        let response = store::handle(&self.file, serde_json::from_slice(payload).ok()?);
+        let response = self.store.handle(request);
+        if is_sign_out {
+            self.store.replica.wait_for_other_processes().await;
+        }
         serde_json::to_vec(&response).ok().map(Bytes::from)
     }
 

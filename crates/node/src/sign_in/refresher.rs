@@ -68,7 +68,7 @@ impl Refresher {
     pub(super) fn new(owners: &Arc<Owners>) -> Refresher {
         Refresher {
             owners: Arc::downgrade(owners),
-            sessions: Arc::clone(&owners.file.source().sessions),
+            sessions: Arc::clone(&owners.store.sessions),
             runtime: Handle::current(),
             holder: rand::random(),
             flights: Mutex::default(),
@@ -216,8 +216,7 @@ impl Coordinator for Refresher {
         session: Session,
     ) -> BoxFuture<'static, Refresh> {
         Box::pin(async move {
-            let lookup =
-                |owners: Arc<Owners>| owners.file.source().lookup(&session.id, session.version);
+            let lookup = |owners: Arc<Owners>| owners.store.lookup(&session.id, session.version);
             let session = match self.owners.upgrade().and_then(lookup) {
                 Some(Outcome::Renewed(newer)) if is_due(&newer) => newer,
                 Some(outcome) => return to_refresh(outcome),

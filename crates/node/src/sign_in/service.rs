@@ -1,4 +1,4 @@
-//! Sessions in the lifecycle of a node, the exchange of sign-outs, and the problems of providers.
+//! Sessions in the lifecycle of a node, and the problems of providers.
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Weak};
@@ -8,23 +8,18 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use tidegate_admin::problems::{Problem, ProblemCode};
 use tidegate_base::common::time;
-use tidegate_cluster::MemberView;
 use tidegate_cluster::replication::channel::Channel;
 use tidegate_config::Plan;
 use tidegate_net::Resolver;
 use tidegate_proxy::http::oidc::ProbeResult;
 use tidegate_proxy::sessions::{Coordinator, FailingClient, ProviderFailure, Sessions};
 
-use super::owners::{BACKGROUND_TIMEOUT, Owners, Target};
+use super::owners::Owners;
 use super::refresher::Refresher;
-use super::store::{self, POLICY, Request, Response, Store};
-use crate::peers::exchange::{self, Exchange, Outcome, Topic};
 use crate::peers::peer_channels;
 use crate::services::jwt_keys::probe_oidc_client;
-use crate::services::{Drain, Hook, InheritedState, Service, Startup, Upgrade, done};
+use crate::services::{Drain, Hook, Service, Startup, Upgrade, done};
 use crate::state::{NodeHandles, Tasks, Ticks};
-use crate::storage::registry::SESSIONS;
-use crate::storage::state_file::{StateFile, json};
 
 /// The ALPN name of the channel.
 const PROTOCOL: &[u8] = b"tidegate-sessions/1";
@@ -40,7 +35,7 @@ pub(crate) fn open_channel(plan: &Plan) -> Result<Option<Arc<Channel>>, rustls::
 
 /// Runs on every node, because a node without sign-in rules can own the sessions of its peers.
 pub(crate) struct SessionService {
-    owners: Arc<Owners>,
+    pub(crate) owners: Arc<Owners>,
     refresher: Arc<Refresher>,
     sessions: Arc<Sessions>,
     resolver: Resolver,
@@ -53,35 +48,22 @@ impl SessionService {
         channel: Option<Arc<Channel>>,
         resolver: Resolver,
     ) -> Arc<Self> {
-        let dir = node.config.boot_plan.state_dir.clone();
-        let file = StateFile::new(dir, POLICY, Store::new(Arc::clone(&sessions)));
-        let owners = Arc::new(Owners::new(node, file, channel));
+        let owners = Arc::new(Owners::new(node, Arc::clone(&sessions), channel));
         let refresher = Arc::new(Refresher::new(&owners));
         let coordinator: Arc<dyn Coordinator> = refresher.clone();
         sessions.set_coordinator(Arc::downgrade(&coordinator));
         Arc::new(SessionService { owners, refresher, sessions, resolver })
     }
 
-    fn store(&self) -> &Store {
-        self.owners.file.source()
-    }
-
-    fn load(&self) {
-        let Some(dir) = self.owners.file.dir() else { return };
-        let records = json::load(dir, &SESSIONS);
-        if !records.is_empty() {
-            self.store().import(&records);
-            // Saving again removes the refresh tokens from the disk.
-            self.owners.file.mark_changed();
-        }
-    }
-
     fn serve_peers(&self, tasks: &Tasks) {
         let Some(channel) = self.owners.channel.clone() else { return };
         let owners = Arc::downgrade(&self.owners);
         let handler = move |_: Option<()>, payload: Bytes| {
-            let response = owners.upgrade().and_then(|owners| owners.serve(&payload));
-            std::future::ready(((), response.unwrap_or_default()))
+            let owners = owners.upgrade();
+            async move {
+                let Some(owners) = owners else { return ((), Bytes::new()) };
+                ((), owners.serve(&payload).await.unwrap_or_default())
+            }
         };
         tasks.spawn("sessions", async move { channel.serve(handler).await });
     }
@@ -111,18 +93,13 @@ impl SessionService {
 
 impl Service for Arc<SessionService> {
     fn start<'a>(&'a self, tasks: &'a Tasks, step: Startup) -> Hook<'a> {
-        let node = &self.owners.node;
-        // A standalone node has its key only after it has loaded its plan. A member needs its
-        // results before its peers can connect.
-        let load_step = if node.cluster.is_some() { Startup::Created } else { Startup::Opening };
-        if step == load_step {
-            self.load();
-        }
         match step {
             Startup::Reachable => self.serve_peers(tasks),
             Startup::Complete => {
-                exchange::spawn(tasks, node, self);
-                tasks.spawn("session upkeep", maintain(Arc::downgrade(self), node.ticks));
+                tasks.spawn(
+                    "session upkeep",
+                    maintain(Arc::downgrade(self), self.owners.node.ticks),
+                );
             }
             _ => {}
         }
@@ -133,30 +110,20 @@ impl Service for Arc<SessionService> {
         Box::pin(async move {
             if let Drain::Idle { remaining_timeout } = step {
                 let _ = tokio::time::timeout(remaining_timeout, self.refresher.settle()).await;
-                self.store().is_stopping.store(true, SeqCst);
-                self.owners.file.mark_changed();
-                self.owners.file.flush().await;
+                let store = &self.owners.store;
+                store.is_stopping.store(true, SeqCst);
+                store.replica.file.mark_changed();
+                store.replica.file.flush().await;
             }
         })
     }
 
     fn upgrade<'a>(&'a self, step: Upgrade<'a>) -> Hook<'a> {
-        Box::pin(async move {
-            match step {
-                // A standalone node has no channel on which it could pass on a later result.
-                Upgrade::Suspend if self.owners.channel.is_none() => self.refresher.settle().await,
-                Upgrade::Import(state) => self.store().import(&state.sessions),
-                _ => {}
-            }
-        })
-    }
-
-    fn export(&self, state: &mut InheritedState) {
-        state.sessions = self.store().export(true);
-    }
-
-    fn state_file(&self) -> Option<Arc<StateFile>> {
-        Some(self.owners.file.clone())
+        match step {
+            // A standalone node has no channel on which it could pass on a later result.
+            Upgrade::Suspend if self.owners.channel.is_none() => Box::pin(self.refresher.settle()),
+            _ => done(),
+        }
     }
 
     fn problems(&self) -> Vec<Problem> {
@@ -178,44 +145,12 @@ impl Service for Arc<SessionService> {
     }
 }
 
-/// Repairs the sign-outs of nodes that were unreachable, or have joined since.
-impl Exchange for SessionService {
-    const TOPIC: Topic = Topic::SignOuts;
-    const REPEAT_INTERVAL: Duration = Duration::from_secs(5);
-
-    async fn digest(&self) -> Option<u64> {
-        self.sessions.sign_outs.expire(time::unix_ms() / 1000);
-        let digests = self.sessions.sign_outs.digests();
-        (!digests.is_empty()).then(|| exchange::digest_of(&digests))
-    }
-
-    async fn exchange(self: Arc<Self>, peer: &MemberView) -> Outcome {
-        let peer = Target::Peer(Arc::new(peer.clone()));
-        let mut request =
-            Request::Merge { entries: Vec::new(), digests: self.sessions.sign_outs.digests() };
-        // The first request fetches the peer's entries, and the second delivers the local entries.
-        for _ in 0..2 {
-            let response = Box::pin(self.owners.send(&peer, request, BACKGROUND_TIMEOUT)).await;
-            let Ok(Response::SignOuts { entries, digests }) = response else {
-                return Outcome::Failed;
-            };
-            match store::handle(&self.owners.file, Request::Merge { entries, digests }) {
-                Response::SignOuts { entries, digests } if !entries.is_empty() => {
-                    request = Request::Merge { entries, digests };
-                }
-                _ => break,
-            }
-        }
-        Outcome::Done
-    }
-}
-
 async fn maintain(service: Weak<SessionService>, ticks: Ticks) {
     let mut earlier = Vec::new();
     loop {
         ticks.sleep(MAINTENANCE_INTERVAL).await;
         let Some(service) = service.upgrade() else { return };
-        service.store().expire();
+        service.owners.store.expire();
         let failures = service.sessions.health.failures();
         // A failure that keeps recurring is real, even if a test would pass.
         let quiet = failures.iter().filter(|failure| earlier.contains(*failure));

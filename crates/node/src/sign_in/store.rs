@@ -1,12 +1,8 @@
-//! A node's part of the state of all sessions, the requests that change it, and its file.
+//! A node's part of the state of all sessions, and the requests that change it.
 
 use std::collections::BTreeMap;
-use std::io;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::SeqCst;
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -15,16 +11,8 @@ use tidegate_proxy::sessions::{SessionId, Sessions, SignOut};
 
 use super::ledger::{Claim, Ledger, Outcome, Verdict};
 use super::saved::SavedSession;
-use crate::storage::registry::{Item, SESSIONS};
-use crate::storage::state_file::{SaveOutcome, SavePolicy, StateFile, StateSource, json};
+use crate::replicated::Replica;
 
-pub(super) const POLICY: SavePolicy = SavePolicy {
-    failure_message: "cannot save the signed-out sessions",
-    min_interval: Duration::from_secs(1),
-    poll_interval: None,
-    retry_delay: Duration::from_secs(10),
-    wait_timeout: Duration::from_secs(3),
-};
 /// Separates saved entries from cookies, which have the same keys.
 const CONTEXT: &[&[u8]] = &[b"saved refresh"];
 
@@ -61,14 +49,15 @@ pub(super) enum Response {
 
 pub(super) struct Store {
     pub(super) sessions: Arc<Sessions>,
+    pub(super) replica: Replica,
     pub(super) ledger: Mutex<Ledger>,
     /// The ledger changes too often to be saved before the node stops.
     pub(super) is_stopping: AtomicBool,
 }
 
 impl Store {
-    pub(super) fn new(sessions: Arc<Sessions>) -> Store {
-        Store { sessions, ledger: Mutex::default(), is_stopping: AtomicBool::new(false) }
+    pub(super) fn new(sessions: Arc<Sessions>, replica: Replica) -> Store {
+        Store { sessions, replica, ledger: Mutex::default(), is_stopping: AtomicBool::new(false) }
     }
 
     pub(super) fn lookup(&self, id: &SessionId, version: u32) -> Option<Outcome> {
@@ -92,11 +81,14 @@ impl Store {
         records
     }
 
-    /// Adds the records of a previous process. The node must have its keys already.
-    pub(super) fn import(&self, records: &[SavedSession]) {
+    /// Adds `records`, and returns whether any sign-out was new. Refreshes need the session keys.
+    pub(super) fn import(&self, records: &[SavedSession]) -> bool {
+        let (now, mut has_changed) = (time::unix_ms() / 1000, false);
         for record in records {
             match record {
-                SavedSession::SignOut(entry) => _ = self.sessions.sign_outs.insert(*entry),
+                SavedSession::SignOut(entry) => {
+                    has_changed |= entry.until > now && self.sessions.sign_outs.insert(*entry);
+                }
                 SavedSession::Refresh(text) => {
                     let decrypted =
                         self.sessions.keys.decrypt(CONTEXT, text.as_bytes(), u64::MAX, 0);
@@ -108,52 +100,39 @@ impl Store {
                 }
             }
         }
-        self.expire();
-    }
-}
-
-impl StateSource for Store {
-    fn items(&self) -> &'static [Item] {
-        &[SESSIONS]
+        has_changed
     }
 
-    fn write(&self, dir: &Path) -> io::Result<SaveOutcome> {
-        let records = self.export(self.is_stopping.load(SeqCst));
-        if records.is_empty() && !SESSIONS.path(dir).exists() {
-            return Ok(SaveOutcome::NothingToSave);
-        }
-        json::save(dir, &SESSIONS, &records).map(|()| SaveOutcome::Written)
-    }
-}
-
-/// Handles a request from this node or from a peer.
-pub(super) fn handle(file: &StateFile<Store>, request: Request) -> Response {
-    let (store, now_ms) = (file.source(), time::unix_ms());
-    let sign_outs = &store.sessions.sign_outs;
-    match request {
-        Request::Claim(claim) if sign_outs.contains(&claim.id) => {
-            let reason = "the session has signed out".to_owned();
-            Response::Verdict(Verdict::Known(Outcome::Ended { version: claim.version, reason }))
-        }
-        Request::Claim(claim) => Response::Verdict(store.ledger.lock().claim(claim, now_ms)),
-        Request::Lookup { id, version } => Response::Outcome(store.lookup(&id, version)),
-        Request::Finish { claim, outcome, retention_ms } => {
-            store.ledger.lock().finish(claim, outcome, retention_ms, now_ms);
-            Response::Done
-        }
-        Request::SignOut { entry, version } => {
-            sign_outs.insert(entry);
-            file.mark_changed();
-            Response::Outcome(store.lookup(&entry.id, version))
-        }
-        Request::Merge { entries, digests } => {
-            for entry in entries {
-                if entry.until > now_ms / 1000 && sign_outs.insert(entry) {
-                    file.mark_changed();
-                }
+    /// Handles a request from this node or from a peer.
+    pub(super) fn handle(&self, request: Request) -> Response {
+        let (sign_outs, now_ms) = (&self.sessions.sign_outs, time::unix_ms());
+        match request {
+            Request::Claim(claim) if sign_outs.contains(&claim.id) => {
+                let reason = "the session has signed out".to_owned();
+                Response::Verdict(Verdict::Known(Outcome::Ended { version: claim.version, reason }))
             }
-            let entries = sign_outs.differing_from(&digests);
-            Response::SignOuts { entries, digests: sign_outs.digests() }
+            Request::Claim(claim) => Response::Verdict(self.ledger.lock().claim(claim, now_ms)),
+            Request::Lookup { id, version } => Response::Outcome(self.lookup(&id, version)),
+            Request::Finish { claim, outcome, retention_ms } => {
+                self.ledger.lock().finish(claim, outcome, retention_ms, now_ms);
+                Response::Done
+            }
+            Request::SignOut { entry, version } => {
+                self.add_sign_outs(vec![entry]);
+                Response::Outcome(self.lookup(&entry.id, version))
+            }
+            Request::Merge { entries, digests } => {
+                self.add_sign_outs(entries);
+                let entries = sign_outs.differing_from(&digests);
+                Response::SignOuts { entries, digests: sign_outs.digests() }
+            }
+        }
+    }
+
+    fn add_sign_outs(&self, entries: Vec<SignOut>) {
+        let records = Vec::from_iter(entries.into_iter().map(SavedSession::SignOut));
+        if self.import(&records) {
+            self.replica.publish(&records);
         }
     }
 }

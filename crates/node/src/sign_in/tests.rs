@@ -13,9 +13,7 @@ use tokio::time::{sleep, timeout};
 use super::ledger::RETENTION_MS;
 use super::owners::Owners;
 use super::refresher::Refresher;
-use super::store::{POLICY, Store};
 use crate::fixtures;
-use crate::storage::state_file::StateFile;
 
 struct Provider {
     /// The version of each session that it has received.
@@ -53,8 +51,7 @@ struct Fixture {
 impl Fixture {
     fn new(responses: usize) -> Fixture {
         let sessions = Arc::new(Sessions::default());
-        let file = StateFile::new(None, POLICY, Store::new(sessions.clone()));
-        let owners = Arc::new(Owners::new(fixtures::node("n"), file, None));
+        let owners = Arc::new(Owners::new(fixtures::node("n"), sessions.clone(), None));
         let refresher = Arc::new(Refresher::new(&owners));
         sessions.set_coordinator(Arc::<Refresher>::downgrade(&refresher));
         let provider = Provider { calls: Mutex::default(), responses: Semaphore::new(responses) };
@@ -71,7 +68,7 @@ impl Fixture {
 
     fn is_kept_long(&self, id: u8) -> bool {
         let later = time::unix_ms() + 2 * RETENTION_MS;
-        self.owners.file.source().ledger.lock().lookup(&[id; 16], 0, later).is_some()
+        self.owners.store.ledger.lock().lookup(&[id; 16], 0, later).is_some()
     }
 }
 

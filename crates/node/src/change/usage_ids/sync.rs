@@ -13,7 +13,9 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::agreement::{self, PeerIds};
+use super::comparison::find_moves;
 use super::former_rules;
+use super::transfers::follow_requests;
 use crate::change::snapshots::SnapshotPublisher;
 use crate::peers::exchange::{Exchange, Outcome, Topic};
 use crate::peers::peer_calls::{PeerQuery, Target};
@@ -102,13 +104,14 @@ impl UsageIdSync {
 
     /// Remembers the former rules of `peer`, and returns the transfers from its limits.
     fn follow_peer(&self, peer: &PeerIds) -> BTreeSet<UsageTransfer> {
-        let mut own = self.limiters.usage_ids().unwrap_or_default();
-        let change = agreement::change_from(peer, &own, time::unix_ms());
-        for rule in change.former {
+        let (peer, mut own) = (peer.expand(), self.limiters.usage_ids().unwrap_or_default());
+        let moves = find_moves(&peer, &own);
+        let (transfers, former) = follow_requests((&peer, &own), &moves, time::unix_ms());
+        for rule in former {
             former_rules::add(&mut Arc::make_mut(&mut own.layout).former, rule);
         }
         self.limiters.set_usage_ids(own);
-        change.transfers
+        transfers
     }
 
     /// The caller holds the `listeners` lock.
@@ -125,7 +128,7 @@ impl UsageIdSync {
 }
 
 impl Exchange for UsageIdSync {
-    const TOPIC: Topic = Topic::UsageIds;
+    const TOPIC: Topic = Topic(9);
     const REPEAT_INTERVAL: Duration = Duration::from_secs(5);
 
     async fn digest(&self) -> Option<u64> {

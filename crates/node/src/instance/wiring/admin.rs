@@ -258,6 +258,7 @@ impl Admin {
             },
         });
         let query_server = Arc::new(QueryServer {
+            collections: features.collections.clone(),
             usage_ids: serving.usage_ids.clone(),
             active_backends: features.active_backends.clone(),
             attendance: features.attendance.clone(),

@@ -171,6 +171,7 @@ fn reloadables(stores: &Stores, serving: &Serving, features: &Features) -> Reloa
         Box::new(stores.jwt_keys.clone()),
         Box::new(features.session_secret.clone()),
         Box::new(features.discovery_service.clone()),
+        Box::new(features.collections.clone()),
         Box::new(features.credential_files.clone()),
         Box::new(stores.lockouts.clone()),
         Box::new(features.kernel_forwarding.clone()),

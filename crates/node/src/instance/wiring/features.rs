@@ -9,7 +9,11 @@ use super::serving::Serving;
 use super::stores::Stores;
 use crate::admin::tail::TailService;
 use crate::admission::OwnerService;
+use crate::lifecycle::upgrade::relay;
 use crate::peers::seeds::Seeds;
+use crate::replicated::Collections;
+#[cfg(test)]
+use crate::replicated::example::BlockedUsers;
 use crate::services::acme::AcmeService;
 use crate::services::active_backends::{ActiveBackendDeps, ActiveBackends};
 use crate::services::attendance::{Attendance, AttendanceDeps};
@@ -29,6 +33,7 @@ use crate::services::webhooks::Notifier;
 use crate::sign_in::{SessionService, StandaloneSecret};
 
 pub(crate) struct Features {
+    pub(crate) collections: Arc<Collections>,
     pub(crate) kernel_forwarding: Arc<KernelForwarding>,
     pub(crate) flow_copies: Arc<FlowCopies>,
     pub(crate) purge_service: Arc<PurgeService>,
@@ -126,7 +131,7 @@ impl Features {
             seeds,
         });
         let credential_files =
-            Arc::new(CredentialSync::new(core.node.clone(), stores.revocations.clone()));
+            Arc::new(CredentialSync::new(core.node.clone(), core.rule_deps.revocations.clone()));
         let preflight = Arc::new(Preflight::new(
             core.node.config.clone(),
             stores.discovery.clone(),
@@ -187,7 +192,19 @@ impl Features {
                 introductions: Default::default(),
             }))
         });
+        let relay = relay(core.old_processes.clone(), core.delegate.clone());
+        let mut collections = Collections::new(core.node.clone(), relay);
+        collections.add(stores.maintenance.clone());
+        collections.add(credential_files.clone());
+        collections.add(sessions.owners.clone());
+        collections.add(notifier.clone());
+        if core.node.cluster.is_some() {
+            collections.add(attendance.clone());
+        }
+        #[cfg(test)]
+        collections.add(Arc::new(BlockedUsers::new(&core.node.config.boot_plan)));
         Features {
+            collections: Arc::new(collections),
             kernel_forwarding,
             flow_copies,
             purge_service,

@@ -38,8 +38,8 @@ use crate::change::reload_status::ReloadStatus;
 use crate::events::EventRing;
 use crate::lifecycle::upgrade::{CommandGate, OldProcesses, TokenDelegate};
 use crate::listeners::{AssignedPorts, Listeners};
-use crate::services::Services;
 use crate::services::memory::MemoryMonitor;
+use crate::services::{Service, Services};
 use crate::state::{NodeHandles, ReloadLock};
 use crate::storage::disk_writes::DiskWriteStats;
 use crate::storage::monitor::StateMonitor;
@@ -84,7 +84,9 @@ pub(super) fn services(
     features: &Features,
     changes: &Changes,
 ) -> Services {
-    let mut services = Services(vec![
+    // Other services read the collections, for example whether the node is in maintenance.
+    let mut services = Services(features.collections.services());
+    services.0.extend::<Vec<Box<dyn Service>>>(vec![
         Box::new(features.purge_service.clone()),
         Box::new(stores.purge_store.clone()),
         Box::new(serving.auto_bans.clone()),

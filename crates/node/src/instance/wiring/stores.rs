@@ -16,7 +16,6 @@ use crate::change::moved_pools::LayoutStore;
 use crate::lifecycle::boot_error::BootError;
 use crate::peers::peer_channels::PeerChannels;
 use crate::services::acme::Acme;
-use crate::services::credential_files::RevocationLog;
 use crate::services::credentials::CredentialStore;
 use crate::services::discovery::open_watches;
 use crate::services::floating_ips::FloatingIpService;
@@ -45,7 +44,6 @@ pub(crate) struct Stores {
     pub(crate) credentials: Arc<CredentialStore>,
     pub(crate) acme: Arc<Acme>,
     pub(crate) jwt_keys: Arc<JwtKeys>,
-    pub(crate) revocations: Arc<RevocationLog>,
     pub(crate) discovery: Arc<Watches>,
     pub(crate) discovery_file: Arc<StateFile>,
     pub(crate) usage: Arc<StandaloneUsage>,
@@ -103,7 +101,6 @@ impl Stores {
             credentials: Arc::new(credentials),
             acme,
             jwt_keys: JwtKeys::new(plan, deps),
-            revocations: Arc::new(RevocationLog::new(plan, Arc::clone(&deps.revocations))),
             discovery,
             discovery_file,
             usage: Arc::new(StandaloneUsage::new(plan, Arc::clone(&deps.limiters), is_successor)),

@@ -124,7 +124,7 @@ impl Drop for Link {
 impl Responder {
     /// Sends `reply`, and waits until it has been written or the link has closed.
     pub(super) async fn reply(self, reply: impl Serialize) {
-        self.send(Ok::<_, String>(reply)).await;
+        self.send(Ok(reply)).await;
     }
 
     /// Like [`Responder::reply`], for a request that failed.
@@ -132,7 +132,8 @@ impl Responder {
         self.send(Err::<(), _>(reason)).await;
     }
 
-    async fn send(self, result: impl Serialize) {
+    /// Sends a reply or a failure.
+    pub(super) async fn send(self, result: Result<impl Serialize, String>) {
         let frame =
             Frame { is_reply: true, id: self.id, body: to_json(&result), ..Frame::default() };
         let (sender, written) = oneshot::channel();

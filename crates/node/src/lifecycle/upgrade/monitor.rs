@@ -21,9 +21,10 @@ use super::link::{Incoming, Link, Requests, Responder};
 use super::old_process::OldProcess;
 use super::old_processes::OldProcesses;
 use super::protocol::{Report, Request};
+use super::records::receive_from_old_process;
 use super::state;
 use crate::admin::tail::Tails;
-use crate::services::credential_files::RevocationLog;
+use crate::replicated::Collections;
 use crate::services::jwt_keys::JwtKeys;
 use crate::state::{ActiveConfig, Phase, Tasks};
 
@@ -45,7 +46,7 @@ pub(crate) struct ProcessMonitor {
     pub(crate) overrides: Arc<Overrides>,
     pub(crate) old_processes: Arc<OldProcesses>,
     pub(crate) jwt_keys: Arc<JwtKeys>,
-    pub(crate) revocations: Arc<RevocationLog>,
+    pub(crate) collections: Arc<Collections>,
     pub(crate) discovery: Arc<Watches>,
     pub(crate) tails: Arc<Tails>,
     pub(crate) processes: Arc<ProcessGroup>,
@@ -95,6 +96,10 @@ impl OldProcess {
                         rank,
                         responder,
                     ));
+                }
+                Request::Records(name, records) => {
+                    let collections = Arc::clone(&monitor.collections);
+                    tokio::spawn(receive_from_old_process(collections, (name, records), responder));
                 }
                 Request::Commit => {
                     monitor.processes.enforce_old_process_limit();
@@ -226,14 +231,14 @@ impl ProcessMonitor {
         committed: Arc<Notify>,
         tasks: &Tasks,
     ) {
-        let monitor = Arc::downgrade(self);
+        let (monitor, collections) = (Arc::downgrade(self), Arc::downgrade(&self.collections));
         let task = async move {
             tokio::select! {
                 biased;
                 () = process.serve(&monitor, requests, &committed) => {}
                 () = process.poll_reports(&monitor) => {}
                 () = process.send_rules(&monitor) => {}
-                () = process.send_key_marks(&monitor) => {}
+                () = process.send_denials(collections) => {}
                 () = process.send_jwt_keys(&monitor) => {}
                 () = process.send_services(&monitor) => {}
                 () = process.enforce_deadline(&monitor) => {}

@@ -9,7 +9,6 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 use tidegate_admin::api::connections::ConnectionOperation;
 use tidegate_admin::api::tail::TailRequest;
-use tidegate_base::auth::api_keys::Mark;
 use tidegate_base::common::{KeyHash, LimitId, NodeId};
 use tidegate_cluster::permits::RelativeRank;
 use tidegate_config::ExportedSource;
@@ -26,6 +25,7 @@ use crate::admin::servers::GeneratedToken;
 use crate::admission::OwnerRecord;
 use crate::change::moved_pools::PoolLayout;
 use crate::change::warnings::LimitSummary;
+use crate::replicated::EncodedRecords;
 use crate::services::jwt_keys::SavedKeySet;
 use crate::services::{InheritedState, LoadedState};
 
@@ -72,7 +72,9 @@ pub(super) enum Request {
     /// To an old process: apply the rules of this configuration. The reply is empty.
     Configure(Box<ExportedSource>),
     /// To an old process: add these revocations and reinstatements of API keys. The reply is empty.
-    KeyMarks(Vec<Mark>),
+    KeyMarks(EncodedRecords),
+    /// In both directions: add these records to the collection with this name. The reply is empty.
+    Records(String, EncodedRecords),
     /// To an old process: use these fetched keys, unless it has newer ones. The reply is empty.
     JwtKeys(Vec<SavedKeySet>),
     /// To an old process: use these changed services instead of watching the discovery APIs. The

@@ -16,6 +16,7 @@ use super::launch::send_signal;
 use super::limits::delegate::TokenDelegate;
 use super::link::{Incoming, Link, Requests};
 use super::protocol::{Report, Request};
+use super::records::REVOCATIONS;
 use super::state;
 use crate::admin::connections::LiveConnections;
 use crate::admin::servers::AdminServers;
@@ -24,7 +25,7 @@ use crate::change::activator::PlanActivator;
 use crate::change::snapshots::SnapshotPublisher;
 use crate::lifecycle::drain::close_remaining_connections;
 use crate::overrides::bans::BanEnforcer;
-use crate::services::credential_files::RevocationLog;
+use crate::replicated::Collections;
 use crate::services::jwt_keys::JwtKeys;
 use crate::services::span_export::SpanExport;
 use crate::state::ActiveConfig;
@@ -46,7 +47,7 @@ pub(crate) struct RetiredDeps {
     pub(crate) admin_servers: Arc<AdminServers>,
     pub(crate) delegate: Arc<TokenDelegate>,
     pub(crate) jwt_keys: Arc<JwtKeys>,
-    pub(crate) revocations: Arc<RevocationLog>,
+    pub(crate) collections: Arc<Collections>,
     pub(crate) discovery: Arc<Watches>,
     pub(crate) tails: Arc<Tails>,
     pub(crate) spans: Arc<SpanExport>,
@@ -203,8 +204,12 @@ impl Retired {
                 });
             }
             Request::KeyMarks(marks) => {
-                deps.revocations.merge(&marks);
-                tokio::spawn(responder.reply(()));
+                tokio::spawn(
+                    responder.send(deps.collections.receive(REVOCATIONS, &marks).map(drop)),
+                );
+            }
+            Request::Records(name, records) => {
+                tokio::spawn(responder.send(deps.collections.receive(&name, &records).map(drop)));
             }
             Request::JwtKeys(sets) => {
                 deps.jwt_keys.import(&sets);
@@ -264,8 +269,8 @@ impl Retired {
     /// Sends the final metrics. During another upgrade, repeats this until the next process has them.
     async fn send_final_metrics(&mut self) {
         let delegate = Arc::clone(&self.deps.delegate);
-        // A charge may be waiting for the link to the next process.
-        self.serve_until(delegate.charges_delivered()).await;
+        // A charge or a sign-out may be waiting for the link to the next process.
+        self.serve_until(delegate.all_delivered()).await;
         while let Some(link) = self.link.clone() {
             if link.call::<()>(&Request::Exit(self.deps.processes.metric_totals())).await.is_ok() {
                 return;

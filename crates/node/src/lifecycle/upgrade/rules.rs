@@ -81,20 +81,6 @@ impl OldProcess {
         std::future::pending().await
     }
 
-    /// Sends the revocations of keys files to the process, now and after every change. Never returns.
-    pub(super) async fn send_key_marks(&self, monitor: &Weak<ProcessMonitor>) {
-        while let Some(monitor) = monitor.upgrade() {
-            let mut changes = monitor.revocations.subscribe();
-            let marks = monitor.revocations.current().as_slice().to_vec();
-            drop(monitor);
-            if !marks.is_empty() {
-                let _ = self.link.call::<()>(&Request::KeyMarks(marks)).await;
-            }
-            let _ = changes.changed().await;
-        }
-        std::future::pending().await
-    }
-
     /// Sends the node's JWT keys to the process, now and after every fetch. Never returns.
     pub(super) async fn send_jwt_keys(&self, monitor: &Weak<ProcessMonitor>) {
         while let Some(monitor) = monitor.upgrade() {

@@ -21,20 +21,9 @@ pub(crate) use self::schedule::Outcome;
 use self::schedule::{Hints, Schedule};
 use crate::state::{ByAddress, NodeHandles, TICK, Tasks};
 
-/// Identifies the digest of a service in gossip. The numbers are a wire format.
-#[derive(Clone, Copy)]
-pub(crate) enum Topic {
-    Attendance = 1,
-    Maintenance = 2,
-    CredentialFiles = 3,
-    CredentialStore = 4,
-    SharedConfig = 5,
-    GossipKeys = 6,
-    Acme = 7,
-    Webhooks = 8,
-    UsageIds = 9,
-    SignOuts = 10,
-}
+/// Identifies the digest of a service in gossip. The numbers are a wire format, and
+/// `docs/internals/node.md` lists them.
+pub(crate) struct Topic(pub(crate) u8);
 
 /// A service that repairs its state, or that of a peer, with its own messages.
 pub(crate) trait Exchange: Send + Sync + 'static {
@@ -71,7 +60,7 @@ pub(crate) trait Exchange: Send + Sync + 'static {
 /// Runs the exchanges of `service` until the node is dropped. It does nothing on a standalone node.
 pub(crate) fn spawn<S: Exchange>(tasks: &Tasks, node: &Arc<NodeHandles>, service: &Arc<S>) {
     let Some(cluster) = &node.cluster else { return };
-    let digest = cluster.service_digest(S::TOPIC as u8);
+    let digest = cluster.service_digest(S::TOPIC.0);
     tasks.spawn("peer exchange", run(Arc::downgrade(node), Arc::downgrade(service), digest));
 }
 

@@ -57,7 +57,7 @@ mod tests {
     }
 
     impl Exchange for SlowFirstPeer {
-        const TOPIC: Topic = Topic::CredentialStore;
+        const TOPIC: Topic = Topic(4);
         const REPEAT_INTERVAL: Duration = Duration::ZERO;
 
         async fn digest(&self) -> Option<u64> {

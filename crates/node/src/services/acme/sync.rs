@@ -16,7 +16,7 @@ use crate::peers::exchange::{Exchange, Outcome, Topic, digest_of};
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Exchange for AcmeService {
-    const TOPIC: Topic = Topic::Acme;
+    const TOPIC: Topic = Topic(7);
     const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
 
     async fn digest(&self) -> Option<u64> {

@@ -7,7 +7,6 @@ pub(crate) mod register;
 mod roll;
 mod settings;
 mod size;
-mod store;
 mod sync;
 #[cfg(test)]
 mod tests;
@@ -18,26 +17,27 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
 use tidegate_admin::api_types::AbsentMember;
 use tidegate_base::common::metrics::Sink;
-use tidegate_base::common::time;
+use tidegate_base::common::{NodeName, time};
 use tidegate_cluster::MemberState;
 use tidegate_cluster::replication::StoredAcceptor;
 use tokio::sync::watch;
 
 use self::register::{NodeRecord, Register, Standing};
-use self::store::RegisterFile;
-use self::sync::Exchanges;
+use self::settings::Settings;
 use self::turnover::Turnover;
 use super::maintenance::Maintenance;
-use super::{Drain, Hook, Service, Startup, done};
-use crate::peers::exchange;
+use super::{Hook, Service, Startup, done};
 use crate::peers::seeds::Seeds;
+use crate::replicated::Replica;
 use crate::state::{NodeHandles, Tasks};
-use crate::storage::state_file::StateFile;
+
+/// Maximum time for which `forget` waits for the disk.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The handles that [`Attendance`] uses.
 pub(crate) struct AttendanceDeps {
@@ -52,12 +52,14 @@ pub(crate) struct AttendanceDeps {
 /// Tracks which of the expected nodes are away.
 pub(crate) struct Attendance {
     deps: AttendanceDeps,
-    file: RegisterFile,
+    register: Mutex<Register>,
+    replica: Replica,
     /// How often the register has changed.
     edits: AtomicU64,
     /// Caches the digest of the register. It is locked after the register.
     register_digest: Mutex<Option<String>>,
-    exchanges: Mutex<Exchanges>,
+    /// The settings of the active peers that differ from this node.
+    peer_settings: Mutex<BTreeMap<NodeName, Settings>>,
     /// The name of each absent peer and the start of its absence, by address.
     absent: Mutex<BTreeMap<String, (String, Instant)>>,
     counts: Mutex<Counts>,
@@ -81,9 +83,20 @@ struct StateCounts {
 
 impl Attendance {
     pub(crate) fn new(deps: AttendanceDeps) -> Self {
-        let file = store::create(&deps.node.config.boot_plan);
-        let (edits, register_digest, exchanges, absent, counts, roll_calls) = Default::default();
-        Attendance { deps, file, edits, register_digest, exchanges, absent, counts, roll_calls }
+        let replica = Replica::new::<Self>(&deps.node.config.boot_plan);
+        let (register, edits, register_digest, peer_settings, absent, counts, roll_calls) =
+            Default::default();
+        Attendance {
+            deps,
+            register,
+            replica,
+            edits,
+            register_digest,
+            peer_settings,
+            absent,
+            counts,
+            roll_calls,
+        }
     }
 
     /// The expected nodes that are away, except for the members that are listed as failed.
@@ -122,7 +135,7 @@ impl Attendance {
     pub(crate) fn setting_differences(&self) -> Vec<String> {
         let local = settings::describe(&self.deps.node.config.plan());
         let members = self.deps.node.cluster.as_deref().map(|cluster| cluster.members());
-        settings::differences(&local, &self.exchanges.lock().settings, &members.unwrap_or_default())
+        settings::differences(&local, &self.peer_settings.lock(), &members.unwrap_or_default())
     }
 
     /// The address and name of each present or former member with the name or address `node`.
@@ -136,7 +149,7 @@ impl Attendance {
     pub(crate) async fn forget(&self, address: SocketAddr, name: &str) {
         self.edit(|register| register.forget(address, name, &Standing::Forgotten));
         self.absent.lock().remove(&address.to_string());
-        self.file.flush().await;
+        self.replica.file.flush_within(SAVE_TIMEOUT).await;
     }
 
     pub(crate) fn is_forgotten(&self, address: SocketAddr) -> bool {
@@ -144,24 +157,25 @@ impl Attendance {
     }
 
     fn register(&self) -> MutexGuard<'_, Register> {
-        self.file.source().lock()
+        self.register.lock()
     }
 
-    /// Runs `change`, and then saves and publishes the register if it differs.
-    fn edit(&self, change: impl FnOnce(&mut Register)) {
+    /// Runs `change`, and then saves and publishes the register if it differs. Returns whether it does.
+    fn edit(&self, change: impl FnOnce(&mut Register)) -> bool {
         let mut register = self.register();
         let previous = register.clone();
         change(&mut register);
         if *register == previous {
-            return;
+            return false;
         }
         self.edits.fetch_add(1, Ordering::Relaxed);
         *self.register_digest.lock() = None;
-        self.file.mark_changed();
+        self.replica.file.mark_changed();
         if let Some(cluster) = &self.deps.node.cluster {
             let forgotten = register.iter().filter(|record| record.is_forgotten());
             cluster.set_forgotten_seeds(forgotten.map(|record| record.address).collect());
         }
+        true
     }
 
     /// Replaces the absent peers with `peers`, given as address and name, and recounts all peers by
@@ -198,31 +212,16 @@ impl Counts {
 impl Service for Arc<Attendance> {
     fn start<'a>(&'a self, tasks: &'a Tasks, step: Startup) -> Hook<'a> {
         let Some(cluster) = &self.deps.node.cluster else { return done() };
-        if step == Startup::Created {
-            self.edit(|register| *register = store::load(&self.file));
-        }
         if step == Startup::Complete {
             let is_first_start =
                 !self.deps.node.phase.is_successor && cluster.remembered_peers() == 0;
             let turnover = Turnover::new(is_first_start);
             tasks
                 .spawn("absent peers", monitor::run(Arc::downgrade(self), self.deps.seeds.clone()));
-            exchange::spawn(tasks, &self.deps.node, self);
             let upkeep = upkeep::run(Arc::downgrade(self), self.deps.node.ticks, turnover);
             tasks.spawn("register upkeep", upkeep);
         }
         done()
-    }
-
-    fn drain<'a>(&'a self, step: Drain) -> Hook<'a> {
-        match step {
-            Drain::Idle { .. } => Box::pin(self.file.flush()),
-            _ => done(),
-        }
-    }
-
-    fn state_file(&self) -> Option<Arc<StateFile>> {
-        if self.deps.node.cluster.is_some() { Some(self.file.clone()) } else { None }
     }
 
     fn metrics(&self, out: &mut dyn Sink) {

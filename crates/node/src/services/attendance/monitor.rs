@@ -13,6 +13,7 @@ use super::Attendance;
 use super::roll::{Entry, Roll, individual_addresses};
 use super::size::MIN_ROLL_CALLS;
 use crate::peers::seeds::Seeds;
+use crate::replicated::Replicated as _;
 use crate::state::ByAddress;
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -40,7 +41,7 @@ pub(super) async fn run(attendance: Weak<Attendance>, mut lookups: watch::Receiv
                 entries.clone(),
                 ByAddress(cluster.members()),
                 attendance.edits.load(Relaxed),
-                attendance.deps.maintenance.digest(),
+                attendance.deps.maintenance.records(),
                 Vec::from_iter(cluster.absent_peers().iter().map(|peer| peer.address)),
             ));
             if inputs != compared_inputs || attendance.roll_calls.load(Relaxed) < MIN_ROLL_CALLS {

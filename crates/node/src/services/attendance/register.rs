@@ -71,8 +71,9 @@ impl NodeRecord {
 pub(super) struct Register(BTreeMap<SocketAddr, NodeRecord>);
 
 impl Register {
-    pub(super) fn restore(records: Vec<NodeRecord>) -> Self {
-        Register(records.into_iter().map(|record| (record.address, record)).collect())
+    /// Takes over the records of this node's previous process, including their local parts.
+    pub(super) fn restore(&mut self, records: Vec<NodeRecord>) {
+        self.0.extend(records.into_iter().map(|record| (record.address, record)));
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &NodeRecord> {

@@ -1,7 +1,6 @@
 //! Exchanges the register and the node settings with the peers.
 
-use std::collections::{BTreeMap, HashSet};
-use std::sync::Arc;
+use std::collections::HashSet;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -12,8 +11,11 @@ use tidegate_cluster::{CallError, MemberView};
 use super::Attendance;
 use super::register::NodeRecord;
 use super::settings::{self, Settings};
-use crate::peers::exchange::{Exchange, Outcome, Topic, digest_of};
+use crate::peers::exchange::{Outcome, Topic, digest_of};
 use crate::peers::peer_calls::{AttendanceSummary, PeerError, PeerQuery};
+use crate::replicated::{Replica, Replicated};
+use crate::state::NodeHandles;
+use crate::storage::registry::{Item, MEMBERS};
 
 /// The response to [`PeerQuery::Attendance`]. The field names are a wire format.
 #[derive(Serialize, Deserialize)]
@@ -23,40 +25,52 @@ pub(crate) struct AttendanceReport {
     records: Vec<NodeRecord>,
 }
 
-/// The results of the exchanges with the active peers.
-#[derive(Default)]
-pub(super) struct Exchanges {
-    /// The peers whose queries have shown another register.
-    announcing: HashSet<NodeName>,
-    /// The settings of the peers that differed from this node.
-    pub(super) settings: BTreeMap<NodeName, Settings>,
-}
+impl Replicated for Attendance {
+    type Record = NodeRecord;
 
-impl Exchange for Attendance {
-    const TOPIC: Topic = Topic::Attendance;
-    const REPEAT_INTERVAL: Duration = Duration::from_secs(10);
+    const NAME: &'static str = "members";
+    const TOPIC: Topic = Topic(1);
+    const FILES: &'static [Item] = &[MEMBERS];
+    const SAVE_ERROR: &'static str = "cannot save the expected nodes";
+    const DENIES_ACCESS: bool = false;
+    const SAVE_INTERVAL: Duration = Duration::from_millis(500);
+
+    fn replica(&self) -> &Replica {
+        &self.replica
+    }
+
+    /// An upgrade can move a node without `state_dir` to another cluster, so such a node passes on
+    /// nothing.
+    fn records(&self) -> Vec<NodeRecord> {
+        let has_dir = self.replica.file.dir().is_some();
+        if has_dir { self.register().iter().cloned().collect() } else { Vec::new() }
+    }
+
+    fn merge(&self, records: &[NodeRecord]) -> bool {
+        self.edit(|register| register.merge(records.to_vec()))
+    }
+
+    fn restore(&self, records: Vec<NodeRecord>) {
+        self.edit(|register| register.restore(records));
+    }
 
     async fn digest(&self) -> Option<u64> {
         let summary = self.summary();
         Some(digest_of(&(summary.digest, summary.settings)))
     }
 
-    async fn exchange(self: Arc<Self>, peer: &MemberView) -> Outcome {
+    async fn exchange(&self, _node: &NodeHandles, peer: &MemberView) -> Outcome {
         let reachable = self.fetch_registers(Some(&peer.name)).await;
         if reachable.is_empty() { Outcome::Failed } else { Outcome::Done }
     }
 
     fn retain_peers(&self, peers: &[MemberView]) {
         let is_active = |name: &NodeName| peers.iter().any(|peer| peer.name == *name);
-        self.exchanges.lock().settings.retain(|name, _| is_active(name));
-    }
-
-    fn take_announcing_peers(&self) -> Vec<NodeName> {
-        self.exchanges.lock().announcing.drain().collect()
+        self.peer_settings.lock().retain(|name, _| is_active(name));
     }
 
     fn unsettled_peers(&self) -> Vec<NodeName> {
-        self.exchanges.lock().settings.keys().cloned().collect()
+        self.peer_settings.lock().keys().cloned().collect()
     }
 }
 
@@ -67,7 +81,7 @@ impl Attendance {
         let mut records = Vec::new();
         if peer.digest != local.digest {
             records = self.register().shared_records();
-            self.exchanges.lock().announcing.insert(name.clone());
+            self.replica.announcing.lock().insert(name.clone());
         }
         self.record_settings(name, peer.settings);
         AttendanceReport { settings: local.settings, records }
@@ -78,7 +92,7 @@ impl Attendance {
         let (query, mut reachable) = (PeerQuery::Attendance(self.summary()), HashSet::new());
         for response in self.deps.node.peers.call::<AttendanceReport>(to.into(), &query).await {
             if let Ok(report) = response.result {
-                self.edit(|register| register.merge(report.records));
+                self.add(&report.records);
                 self.record_settings(response.node.clone(), report.settings);
             } else if !matches!(response.result, Err(PeerError::NoResponse(CallError::NotQueried)))
             {
@@ -92,7 +106,7 @@ impl Attendance {
 
     fn record_settings(&self, peer: NodeName, reported: Settings) {
         let is_equal = reported == settings::describe(&self.deps.node.config.plan());
-        let differing = &mut self.exchanges.lock().settings;
+        let differing = &mut self.peer_settings.lock();
         if is_equal {
             differing.remove(&peer);
         } else {

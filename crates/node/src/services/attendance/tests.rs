@@ -4,6 +4,7 @@ use std::time::Duration;
 use super::turnover::{Action, Cause, Census, Vacancy};
 use super::*;
 use crate::fixtures;
+use crate::replicated::Replicated as _;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -189,7 +190,7 @@ async fn absence_is_planned_only_if_all_absent_peers_are_in_maintenance() {
     let node = fixtures::node("a");
     let maintenance = Arc::new(Maintenance::new(&node.config.plan(), &node.name));
     maintenance
-        .merge(serde_json::from_str(r#"[{"node":"b","enabled":true,"version":1}]"#).unwrap());
+        .restore(serde_json::from_str(r#"[{"node":"b","enabled":true,"version":1}]"#).unwrap());
     let attendance = Attendance::new(AttendanceDeps {
         node,
         seeds: watch::channel(Seeds::default()).1,

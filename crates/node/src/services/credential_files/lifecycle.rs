@@ -1,4 +1,4 @@
-//! Records the marks of each plan, and keeps them across restarts and upgrades.
+//! Records the marks of each plan, and reports differing credential files.
 
 use std::sync::Arc;
 
@@ -8,74 +8,26 @@ use tidegate_base::common::metrics::Sink;
 use tidegate_config::Plan;
 
 use super::sync::CredentialSync;
-use crate::peers::exchange;
-use crate::services::credentials::uses_store;
-use crate::services::{
-    Drain, Hook, InheritedState, Reload, Reloadable, Service, Startup, Upgrade, done,
-};
-use crate::state::Tasks;
-use crate::storage::state_file::StateFile;
+use crate::replicated::Replicated as _;
+use crate::services::{Hook, Reload, Reloadable, Service, done};
 
 const LOG_TARGET: &str = "tidegate::node::reload";
 
 impl Reloadable for Arc<CredentialSync> {
     fn reload<'a>(&'a self, plan: &'a Plan, step: Reload) -> Hook<'a> {
-        // The first plan is loaded before the node has peers or owns its state directory.
-        let is_running = self.node.phase.is_serving();
         match step {
             Reload::Switch => self.record_marks(plan),
-            _ if !is_running || !has_api_keys(plan) => {}
-            Reload::Load if has_caught_up(&self.node.config.plan(), plan) => {}
-            // The node may not have polled its peers while it had no API keys.
-            Reload::Load => {
-                return Box::pin(async move {
-                    // A node that started without rules gets them as soon as it joins, when its
-                    // peers may not know it yet.
-                    self.node.peers.wait_until_known().await;
-                    self.catch_up(has_keys_file(plan)).await;
-                });
+            // The first plan is loaded before the node owns its state directory.
+            Reload::Release if self.node.phase.is_serving() => {
+                return Box::pin(self.replica.file.flush());
             }
-            Reload::Release => return Box::pin(self.log.file.flush()),
+            _ => {}
         }
         done()
     }
 }
 
 impl Service for Arc<CredentialSync> {
-    fn start<'a>(&'a self, tasks: &'a Tasks, step: Startup) -> Hook<'a> {
-        match step {
-            Startup::Created => self.log.load(),
-            Startup::Joined if has_api_keys(&self.node.config.plan()) => {
-                return Box::pin(self.catch_up(has_keys_file(&self.node.config.plan())));
-            }
-            Startup::Complete => exchange::spawn(tasks, &self.node, self),
-            _ => {}
-        }
-        done()
-    }
-
-    fn drain<'a>(&'a self, step: Drain) -> Hook<'a> {
-        match step {
-            Drain::Idle { .. } => Box::pin(self.log.file.flush()),
-            _ => done(),
-        }
-    }
-
-    fn upgrade<'a>(&'a self, step: Upgrade<'a>) -> Hook<'a> {
-        if let Upgrade::Import(state) = step {
-            self.log.merge(&state.key_marks);
-        }
-        done()
-    }
-
-    fn export(&self, state: &mut InheritedState) {
-        state.key_marks = self.log.current().as_slice().to_vec();
-    }
-
-    fn state_file(&self) -> Option<Arc<StateFile>> {
-        Some(self.log.file.clone())
-    }
-
     fn metrics(&self, out: &mut dyn Sink) {
         if self.node.cluster.is_some() {
             // The scrape adds this sample to the number of members with another digest.
@@ -100,28 +52,13 @@ impl CredentialSync {
         let files = plan.credential_files();
         let key_files = || files.iter().filter_map(|(_, file)| Some((file.path(), file.keys()?)));
         let marks = key_files().flat_map(|(_, keys)| keys.marks().as_slice());
-        self.log.merge(&Vec::from_iter(marks.copied()));
+        self.add(&Vec::from_iter(marks.copied()));
         for (path, keys) in key_files() {
-            let users = keys.revoked_by(&self.log.current());
+            let users = keys.revoked_by(&self.revocations.current());
             if !users.is_empty() {
                 let (file, users) = (path.display(), humanize::short_list(users));
                 tracing::warn!(target: LOG_TARGET, %file, users, "ignoring revoked API keys");
             }
         }
     }
-}
-
-/// A store needs the revocations too, because it may have imported a revoked key.
-fn has_api_keys(plan: &Plan) -> bool {
-    uses_store(plan) || has_keys_file(plan)
-}
-
-/// Whether the revocations that were fetched for the `running` plan suffice for the `next` one. A node
-/// without a keys file may have queried only a few peers.
-fn has_caught_up(running: &Plan, next: &Plan) -> bool {
-    has_keys_file(running) || uses_store(running) && !has_keys_file(next)
-}
-
-fn has_keys_file(plan: &Plan) -> bool {
-    plan.credential_files().iter().any(|(_, file)| file.keys().is_some())
 }

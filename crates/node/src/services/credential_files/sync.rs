@@ -1,38 +1,39 @@
-//! Fetches the revocations of the peers, and the checksums of their credential files. A node that
-//! has never had such files sends nothing.
+//! Remembers the marks of keys files after the files have lost them, for example in a rollback.
+//! Exchanges them with the peers, along with the checksums of the credential files. A node that has
+//! never had such files sends nothing.
 
-use std::collections::HashSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
-use tidegate_base::auth::api_keys::Mark;
+use tidegate_base::auth::api_keys::{Mark, Revocations};
 use tidegate_base::common::NodeName;
 use tidegate_cluster::MemberView;
 use tidegate_config::Plan;
 use tokio::task::spawn_blocking;
 
 use super::drift::{DriftTable, FileChecksums};
-use super::revocation_log::RevocationLog;
-use crate::peers::exchange::{Exchange, Outcome, Topic, digest_of};
-use crate::peers::peer_calls::{PeerQuery, Reply, Target};
+use crate::peers::exchange::{Outcome, Topic, digest_of};
+use crate::peers::peer_calls::{PeerError, PeerQuery};
+use crate::replicated::{Replica, Replicated};
 use crate::services::credentials::uses_store;
 use crate::state::NodeHandles;
+use crate::storage::registry::{Item, REVOKED_KEYS, REVOKED_KEYS_SPARE};
 
-/// The number of peers from which a starting node of a large cluster fetches the revocations.
-const CATCH_UP_PEERS: usize = 4;
+/// Keeps a response to a peer at about 200 kB.
+const MARKS_PER_PAGE: usize = 2000;
 
-/// Connects the revocation log and the drift table to the plan and to the peers.
+/// Connects the revocations and the drift table to the plan and to the peers.
 pub(crate) struct CredentialSync {
     pub(super) node: Arc<NodeHandles>,
-    pub(crate) log: Arc<RevocationLog>,
+    /// The latest mark of each key that this node has seen in a file or received from a peer.
+    pub(crate) revocations: Arc<Revocations>,
+    pub(crate) replica: Replica,
     pub(super) drift: Mutex<DriftTable>,
     /// The plan whose checksums `drift` has, and whether that plan has credentials.
     inspected: Mutex<(Weak<Plan>, bool)>,
-    /// The peers that have announced revocations.
-    announcing: Mutex<HashSet<NodeName>>,
 }
 
 /// The response to [`PeerQuery::CredentialFiles`]. The field names are a wire format.
@@ -44,50 +45,27 @@ pub(crate) struct CredentialReport {
 }
 
 impl CredentialSync {
-    pub(crate) fn new(node: Arc<NodeHandles>, log: Arc<RevocationLog>) -> Self {
-        let (drift, inspected, announcing) = Default::default();
-        CredentialSync { node, log, drift, inspected, announcing }
+    /// `revocations` is the set that the workers read.
+    pub(crate) fn new(node: Arc<NodeHandles>, revocations: Arc<Revocations>) -> Self {
+        let replica = Replica::new::<Self>(&node.config.boot_plan);
+        let (drift, inspected) = Default::default();
+        CredentialSync { node, revocations, replica, drift, inspected }
     }
 
     pub(crate) fn report(&self) -> CredentialReport {
         CredentialReport { files: self.drift.lock().local.clone(), marks: self.marks_checksum() }
     }
 
-    /// The response to [`PeerQuery::KeyMarks`].
+    /// The response to [`PeerQuery::KeyMarks`]. No key ever leaves the set, so a concurrent change
+    /// can repeat a mark on the next page, but cannot skip an existing one.
     pub(crate) fn marks_for_peer(&self, start: usize) -> Vec<Mark> {
-        if self.shares_marks() { self.log.page(start) } else { Vec::new() }
-    }
-
-    /// Handles [`PeerQuery::NewKeyMarks`]. The next round fetches the marks.
-    pub(crate) fn record_announcement(&self, peer: &str) {
-        self.announcing.lock().insert(peer.into());
+        let count = if self.shares_marks() { MARKS_PER_PAGE } else { 0 };
+        self.revocations.current().as_slice().iter().skip(start).take(count).copied().collect()
     }
 
     /// The names of the peers that have the same settings, but other keys or users.
     pub(crate) fn drifting_peers(&self) -> Vec<String> {
         self.drift.lock().drifting().map(|(name, _)| name.to_owned()).collect()
-    }
-
-    /// Fetches the revocations of all peers that respond, or of a few peers in a large cluster if
-    /// that is sufficient. Only a node with API keys needs to call this.
-    pub(super) async fn catch_up(&self, has_keys_file: bool) {
-        if !self.shares_marks() {
-            return;
-        }
-        let (query, mut is_sample) = (PeerQuery::CredentialFiles, false);
-        let mut select = |peers: &mut Vec<&MemberView>| {
-            is_sample = true;
-            peers.truncate(CATCH_UP_PEERS);
-        };
-        let mut reports = Vec::new();
-        for response in self.node.peers.call(Target::Sample(&mut select), &query).await {
-            reports.extend(self.handle_report(response).await);
-        }
-        if is_sample && !is_sample_sufficient(&reports, self.marks_checksum(), has_keys_file) {
-            for response in self.node.peers.call(Target::All, &query).await {
-                self.handle_report(response).await;
-            }
-        }
     }
 
     /// Updates the local checksums after a change of the plan. Returns whether it has credentials.
@@ -109,32 +87,41 @@ impl CredentialSync {
         has_credentials
     }
 
-    /// Records the checksums in `response`, and fetches differing marks. Returns the report.
-    async fn handle_report(&self, response: Reply<CredentialReport>) -> Option<CredentialReport> {
-        let report = response.result.ok()?;
-        self.drift.lock().record(&response.node.0, report.files.clone());
-        let local = self.log.current().checksum();
+    /// Records the checksums of `peer`, and fetches its marks if they differ.
+    async fn compare_with(&self, peer: &NodeName) -> Result<(), PeerError> {
+        let peers = &self.node.peers;
+        let report: CredentialReport = peers.call_one(peer, &PeerQuery::CredentialFiles).await?;
+        self.drift.lock().record(&peer.0, report.files);
+        let local = self.revocations.current().checksum();
         if self.shares_marks() && report.marks.is_some_and(|checksum| checksum != local) {
-            self.fetch_marks(&response.node).await;
+            let mut marks = Vec::new();
+            let result = self.fetch_marks(peer, &mut marks).await;
+            // The pages that have arrived apply even if a later one fails.
+            self.add(&marks);
+            result?;
         }
-        Some(report)
+        // Gossip would also tell the peer, but only when it next compares these two nodes.
+        if self.marks_checksum().is_some_and(|checksum| Some(checksum) != report.marks) {
+            let notice = PeerQuery::NewKeyMarks { node: self.node.name.to_string() };
+            let _ = peers.call_one::<IgnoredAny>(peer, &notice).await;
+        }
+        Ok(())
     }
 
     /// The checksum of the marks, or `None` if the node has none to share.
     fn marks_checksum(&self) -> Option<u64> {
-        let marks = self.log.current();
+        let marks = self.revocations.current();
         (self.shares_marks() && !marks.as_slice().is_empty()).then(|| marks.checksum())
     }
 
-    /// Merges the marks of `peer`. After a failure, the checksums still differ in the next round.
-    async fn fetch_marks(&self, peer: &NodeName) {
-        let mut marks = Vec::new();
+    async fn fetch_marks(&self, peer: &NodeName, marks: &mut Vec<Mark>) -> Result<(), PeerError> {
         loop {
             let query = PeerQuery::KeyMarks { start: marks.len() };
-            match self.node.peers.call_one::<Vec<Mark>>(peer, &query).await {
-                Ok(page) if !page.is_empty() => marks.extend(page),
-                _ => return self.log.merge(&marks),
+            let page: Vec<Mark> = self.node.peers.call_one(peer, &query).await?;
+            if page.is_empty() {
+                return Ok(());
             }
+            marks.extend(page);
         }
     }
 
@@ -144,77 +131,50 @@ impl CredentialSync {
     }
 }
 
-impl Exchange for CredentialSync {
-    const TOPIC: Topic = Topic::CredentialFiles;
+impl Replicated for CredentialSync {
+    type Record = Mark;
+
+    const NAME: &'static str = "revocations";
+    const TOPIC: Topic = Topic(3);
+    const FILES: &'static [Item] = &[REVOKED_KEYS, REVOKED_KEYS_SPARE];
+    const SAVE_ERROR: &'static str = "cannot save the revoked API keys";
+    const DENIES_ACCESS: bool = true;
+    const UPGRADE_FIELD: &'static str = "key_marks";
     const REPEAT_INTERVAL: Duration = Duration::from_secs(2);
+
+    fn replica(&self) -> &Replica {
+        &self.replica
+    }
+
+    fn records(&self) -> Vec<Mark> {
+        self.revocations.current().as_slice().to_vec()
+    }
+
+    fn merge(&self, marks: &[Mark]) -> bool {
+        self.revocations.merge(marks)
+    }
+
+    /// A store needs the revocations too, because it may have imported a revoked key.
+    fn is_enforced_by(plan: &Plan) -> bool {
+        uses_store(plan) || plan.credential_files().iter().any(|(_, file)| file.keys().is_some())
+    }
 
     async fn digest(&self) -> Option<u64> {
         // A node with outdated marks must catch up, or its peers would keep fetching them.
-        let is_in_use = self.inspect_plan().await || !self.log.current().as_slice().is_empty();
+        let is_in_use =
+            self.inspect_plan().await || !self.revocations.current().as_slice().is_empty();
         is_in_use.then(|| digest_of(&self.report()))
     }
 
-    async fn exchange(self: Arc<Self>, peer: &MemberView) -> Outcome {
-        let peers = &self.node.peers;
-        let responses = peers.call(Target::Peer(&peer.name), &PeerQuery::CredentialFiles).await;
-        let mut outcome = Outcome::Failed;
-        for response in responses {
-            let Some(report) = self.handle_report(response).await else { continue };
-            // Gossip would also tell the peer, but only when it next compares these two nodes.
-            if self.marks_checksum().is_some_and(|checksum| Some(checksum) != report.marks) {
-                let notice = PeerQuery::NewKeyMarks { node: self.node.name.to_string() };
-                peers.call::<IgnoredAny>(Target::Peer(&peer.name), &notice).await;
-            }
-            outcome = Outcome::Done;
-        }
-        outcome
+    async fn exchange(&self, _node: &NodeHandles, peer: &MemberView) -> Outcome {
+        if self.compare_with(&peer.name).await.is_ok() { Outcome::Done } else { Outcome::Failed }
     }
 
     fn retain_peers(&self, peers: &[MemberView]) {
         self.drift.lock().retain_peers(|name| peers.iter().any(|peer| *peer.name.0 == *name));
     }
 
-    fn take_announcing_peers(&self) -> Vec<NodeName> {
-        self.announcing.lock().drain().collect()
-    }
-
     fn unsettled_peers(&self) -> Vec<NodeName> {
         self.drift.lock().mismatched_peers().map(NodeName::from).collect()
-    }
-}
-
-/// Whether the `reports` of a few peers make those of the others unnecessary. `local` is the checksum
-/// of this node's marks after the fetch.
-///
-/// The sampled peers may all be as new as this node. An outdated keys file would then admit revoked
-/// keys, so its node needs marks. Most clusters with only a store have no marks, so such a node would
-/// query all peers at each start. It gets any remaining marks through its first exchanges.
-fn is_sample_sufficient(
-    reports: &[CredentialReport],
-    local: Option<u64>,
-    has_keys_file: bool,
-) -> bool {
-    if reports.iter().any(|report| report.marks.is_some()) {
-        return local.is_some();
-    }
-    !has_keys_file && !reports.is_empty()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn sample_without_marks_suffices_only_without_a_keys_file() {
-        let report = |marks| CredentialReport { files: FileChecksums::default(), marks };
-        for has_keys_file in [false, true] {
-            let (without_marks, with_marks) = ([report(None)], [report(None), report(Some(2))]);
-            let is_sufficient =
-                |reports, local| is_sample_sufficient(reports, local, has_keys_file);
-            assert!(!is_sufficient(&[], Some(1)));
-            assert_eq!(is_sufficient(&without_marks, Some(1)), !has_keys_file);
-            assert!(!is_sufficient(&with_marks, None));
-            assert!(is_sufficient(&with_marks, Some(1)));
-        }
     }
 }

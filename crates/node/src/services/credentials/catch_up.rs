@@ -34,7 +34,7 @@ const NEXT_PEER_DELAY: Duration = Duration::from_millis(250);
 const FURTHER_PEER_DELAY: Duration = Duration::from_millis(40);
 
 impl Exchange for CredentialService {
-    const TOPIC: Topic = Topic::CredentialStore;
+    const TOPIC: Topic = Topic(4);
     const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
 
     /// An empty replica needs no digest, because the pull of a peer announces that peer's entries.

@@ -96,7 +96,7 @@ impl Service for Arc<KeyComparison> {
 }
 
 impl Exchange for KeyComparison {
-    const TOPIC: Topic = Topic::GossipKeys;
+    const TOPIC: Topic = Topic(6);
     const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
 
     async fn digest(&self) -> Option<u64> {

@@ -10,14 +10,17 @@ use tidegate_admin::api::commands::CommandError;
 use tidegate_admin::node_api::ChangeKind;
 use tidegate_admin::operations::MaintenanceRequest;
 use tidegate_base::common::events::EventKind;
+use tidegate_base::common::metrics::Sink;
 use tidegate_base::common::{NodeName, time};
 use tidegate_cluster::MemberView;
 use tokio::time::timeout;
 
 use super::records::MaintenanceRecord;
-use super::state::Maintenance;
+use super::state::{Maintenance, send_records};
 use crate::lifecycle::upgrade::CommandGate;
 use crate::peers::peer_calls::PeerQuery;
+use crate::replicated::Replicated as _;
+use crate::services::Service;
 use crate::services::floating_ips::FloatingIpService;
 use crate::services::readiness::Readiness;
 use crate::state::NodeHandles;
@@ -81,8 +84,8 @@ impl MaintenanceControl {
         let Switched { records, mut warnings } =
             result.map_err(|error| CommandError::Conflict(format!("{target} {error}")))?;
         // The host may be switched off as soon as the command returns.
-        self.send_records(None, &records).await;
-        self.maintenance.merge(records);
+        send_records(&self.node, None, &records).await;
+        self.maintenance.add(&records);
 
         let (kind, mut message) = if enabled {
             (EventKind::NodeStopping, format!("{target} is in maintenance"))
@@ -149,16 +152,16 @@ impl MaintenanceControl {
         );
         tracing::info!(target: LOG_TARGET, enabled, "maintenance state changed");
         let remaining = SWITCH_TIMEOUT.saturating_sub(time::now() - started);
-        let is_flushed = maintenance.file.flush_within(remaining).await;
+        let is_flushed = maintenance.replica.file.flush_within(remaining).await;
 
         let mut warnings = Vec::new();
-        if enabled && maintenance.file.dir().is_none() {
+        if enabled && maintenance.replica.file.dir().is_none() {
             let name = &self.node.name;
             warnings.push(format!(
                 "{name} has no `state_dir`, so maintenance will not survive a restart"
             ));
         }
-        if let Some(problem) = maintenance.file.problem() {
+        if let Some(problem) = maintenance.replica.file.problem() {
             warnings.push(format!("{}; a restart may undo this command", problem.text));
         } else if !is_flushed {
             warnings.push(format!(
@@ -188,6 +191,13 @@ impl MaintenanceControl {
             }
         }
         false
+    }
+}
+
+impl Service for Arc<MaintenanceControl> {
+    fn metrics(&self, out: &mut dyn Sink) {
+        let help = "1 while this node is in maintenance.";
+        out.flag("tidegate_maintenance", help, &[], self.maintenance.is_enabled());
     }
 }
 

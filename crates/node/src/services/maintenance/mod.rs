@@ -4,10 +4,8 @@
 //! planned while its host is down.
 
 mod command;
-mod lifecycle;
 mod records;
 mod state;
-mod sync;
 
 pub(crate) use self::command::MaintenanceControl;
 pub(crate) use self::records::MaintenanceRecord;

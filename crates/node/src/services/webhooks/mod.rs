@@ -18,11 +18,9 @@ mod message;
 mod minority;
 mod notifier;
 mod observation;
-mod store;
 mod sync;
 #[cfg(test)]
 mod tests;
 mod tracker;
 
 pub(crate) use notifier::{Notifier, report_problems};
-pub(crate) use store::SavedLedger;

@@ -1,11 +1,13 @@
 //! Drives the channels: elects their senders, observes the cluster, and starts deliveries.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use tidegate_admin::overview::Overview;
 use tidegate_base::common::{NodeName, time};
 use tidegate_config::plan::webhook::WebhookPlan;
@@ -16,9 +18,8 @@ use super::channel::{AttemptOutcome, Channel};
 use super::delivery::{probe, send};
 use super::message::{EventType, Message, message_id};
 use super::observation::Observation;
-use super::store::{Channels, POLICY};
+use crate::replicated::Replica;
 use crate::state::{NodeHandles, Ticks};
-use crate::storage::state_file::StateFile;
 
 const LOG_TARGET: &str = "tidegate::node::webhooks";
 
@@ -29,7 +30,9 @@ pub(crate) struct Notifier {
     pub(super) node: Arc<NodeHandles>,
     pub(super) name: String,
     resolver: Resolver,
-    pub(super) file: Arc<StateFile<Channels>>,
+    /// The channels by webhook ID.
+    pub(super) channels: Mutex<BTreeMap<String, Channel>>,
+    pub(super) replica: Replica,
     pub(super) delivered: AtomicU64,
     pub(super) failed: AtomicU64,
     pub(super) dropped: AtomicU64,
@@ -83,17 +86,9 @@ pub(crate) async fn report_problems<F: Future<Output = Option<Overview>>>(
 
 impl Notifier {
     pub(crate) fn new(node: Arc<NodeHandles>, name: NodeName, resolver: Resolver) -> Self {
-        let file =
-            StateFile::new(node.config.plan().state_dir.clone(), POLICY, Channels::default());
-        Notifier {
-            node,
-            name: name.to_string(),
-            resolver,
-            file,
-            delivered: AtomicU64::new(0),
-            failed: AtomicU64::new(0),
-            dropped: AtomicU64::new(0),
-        }
+        let (name, replica) = (name.to_string(), Replica::new::<Self>(&node.config.plan()));
+        let (channels, delivered, failed, dropped) = Default::default();
+        Notifier { node, name, resolver, channels, replica, delivered, failed, dropped }
     }
 
     /// Sends a sample to each webhook, and describes the results. Fails unless all accept it.
@@ -153,22 +148,22 @@ impl Notifier {
         if self.node.config.plan().rules.is_empty() {
             return;
         }
-        let mut channels = self.file.source().lock();
+        let mut channels = self.channels.lock();
         let count = channels.len();
         channels.retain(|id, _| webhooks.iter().any(|webhook| webhook.id == *id));
         if channels.len() < count {
-            self.file.mark_changed();
+            self.replica.file.mark_changed();
         }
     }
 
     /// Runs `action` on a channel, and saves the ledger if it has changed.
     pub(super) fn with_channel<T>(&self, id: &str, action: impl FnOnce(&mut Channel) -> T) -> T {
-        let mut channels = self.file.source().lock();
+        let mut channels = self.channels.lock();
         let channel = channels.entry(id.to_owned()).or_default();
         let previous = channel.ledger.clone();
         let result = action(channel);
         if channel.ledger != previous {
-            self.file.mark_changed();
+            self.replica.file.mark_changed();
         }
         result
     }

@@ -31,6 +31,7 @@ pub const ITEMS: &[Item] = &[
     QUIC_SECRET,
     SESSION_SECRET,
     SESSIONS,
+    COLLECTIONS,
     OWNER,
     OTHER_CLUSTERS,
     INVITED,
@@ -309,6 +310,17 @@ pub const SESSIONS: Item = Item {
     repair: Repair::Monitor,
     damage: Damage::SetAside,
     backup: Backup::Omit,
+};
+
+/// The directory for the files of replicated collections that need no policy of their own. Peers
+/// have copies of them.
+pub const COLLECTIONS: Item = Item {
+    name: "collections",
+    contents: "the replicated collections",
+    scope: Scope::Cluster,
+    repair: Repair::Monitor,
+    damage: Damage::Discard,
+    backup: COPY,
 };
 
 /// Identifies the cluster that the other items belong to. Without it, the node consults its peers.

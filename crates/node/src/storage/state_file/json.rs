@@ -31,8 +31,9 @@ pub(crate) fn read<T: DeserializeOwned>(dir: &Path, item: &Item) -> io::Result<V
 }
 
 pub(crate) fn save<T: Serialize>(dir: &Path, item: &Item, list: &[T]) -> io::Result<()> {
-    super::create_dir(dir)?;
-    whole_file::replace(&item.path(dir), &serde_json::to_vec(list)?, Access::PRIVATE)
+    let path = item.path(dir);
+    super::create_dir(path.parent().unwrap_or(dir))?;
+    whole_file::replace(&path, &serde_json::to_vec(list)?, Access::PRIVATE)
 }
 
 /// Saves the list, or removes its file if the list is empty.

@@ -8,6 +8,7 @@ use tidegate_cluster::state::StateDir;
 use super::fixture::{Fixture, assert_complete};
 use super::idle_node::claim;
 use super::{keys, overrides, services};
+use crate::replicated::Replicated as _;
 use crate::services::attendance::register::NodeRecord;
 use crate::services::maintenance::Maintenance;
 use crate::services::readiness::begin_wait;
@@ -63,7 +64,7 @@ pub(super) fn other_cluster(fixture: &Fixture) {
 
 pub(super) fn maintenance(fixture: &Fixture) {
     let maintenance = Maintenance::new(&fixture.settings(), &"lb1".into());
-    maintenance.merge(json::load(&fixture.state_dir(), &MAINTENANCE));
+    maintenance.restore(json::load(&fixture.state_dir(), &MAINTENANCE));
     assert_eq!(maintenance.nodes(), [(address(2), "lb2".to_owned())]);
 }
 

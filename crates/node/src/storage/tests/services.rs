@@ -12,10 +12,11 @@ use super::fixture::{BACKEND_HOST, Fixture, assert_complete};
 use super::idle_node::{IdleNode, load, state_problems};
 use crate::change::moved_pools::PoolLayout;
 use crate::fixtures;
+use crate::replicated::Replicated;
 use crate::services::discovery::open_watches;
 use crate::services::jwt_keys::JwtKeys;
 use crate::services::purges::PurgeStore;
-use crate::services::webhooks::SavedLedger;
+use crate::services::webhooks::Notifier;
 use crate::storage::registry::{DISCOVERY, WEBHOOKS};
 use crate::storage::state_file::json;
 
@@ -68,7 +69,7 @@ pub(super) fn discovery(fixture: &Fixture) {
 
 /// The ledger belongs to the configured webhook, and has an undelivered message.
 pub(super) fn webhooks(fixture: &Fixture) {
-    let ledgers = json::load::<SavedLedger>(&fixture.state_dir(), &WEBHOOKS);
+    let ledgers = json::load::<<Notifier as Replicated>::Record>(&fixture.state_dir(), &WEBHOOKS);
     assert_complete(&ledgers, &fixture.json("state/webhooks.json"));
     let [(id, ledger)] = &ledgers[..] else { panic!("expected one ledger") };
     assert_eq!(*id, fixture.settings().webhooks().next().unwrap().id());

@@ -14,13 +14,14 @@ use tidegate_proxy::sessions::Sessions;
 
 use super::configuration::ADMIN_TOKEN;
 use super::fixture::{Fixture, assert_complete};
-use super::idle_node::{IdleNode, run_step, runtime};
+use super::idle_node::{IdleNode, runtime};
 use super::keys::assert_rotated;
 use crate::fixtures;
-use crate::services::{InheritedState, Reload, Reloadable as _, Service as _, Startup};
+use crate::replicated::Collections;
+use crate::services::{InheritedState, Reload, Reloadable as _, Startup, done};
 use crate::sign_in::saved::SavedSession;
 use crate::sign_in::{SessionService, StandaloneSecret, install_keys};
-use crate::state::{ActiveConfig, NodeHandles, Phase};
+use crate::state::{ActiveConfig, NodeHandles, Phase, Tasks};
 
 const HOST: &str = "tools.test";
 pub(super) const USERS: [&str; 3] = ["alice", "bob", "carol"];
@@ -46,7 +47,10 @@ pub(super) fn saved_sessions(fixture: &Fixture) {
     let _entered = runtime.enter();
     let (handles, sessions) = (Arc::clone(&node.handles), Arc::clone(&node.sessions));
     let service = SessionService::new(handles, sessions, None, fixtures::resolver());
-    run_step(&service, Startup::Opening);
+    let mut collections = Collections::new(Arc::clone(&node.handles), Arc::new(|_, _| done()));
+    collections.add(Arc::clone(&service.owners));
+    let driver = collections.services().remove(0);
+    driver.start(&Tasks::default(), Startup::Opening).now_or_never().unwrap();
     let signed_out = USERS.map(|user| {
         let id = serde_json::from_value(node.session(fixture, user)["id"].clone()).unwrap();
         node.sessions.sign_outs.contains(&id)
@@ -55,8 +59,10 @@ pub(super) fn saved_sessions(fixture: &Fixture) {
 
     // The service exports only the refreshes that it could decrypt and parse.
     let mut state = InheritedState::default();
-    service.export(&mut state);
-    let [SavedSession::SignOut(_), SavedSession::Refresh(text)] = &state.sessions[..] else {
+    node.handles.phase.set_superseded(true);
+    driver.export(&mut state);
+    let records = state.collections["sessions"].decode().unwrap();
+    let [SavedSession::SignOut(_), SavedSession::Refresh(text)] = &records[..] else {
         panic!("expected one sign-out and one refresh")
     };
     let entry = node.sessions.keys.decrypt(&[b"saved refresh"], text.as_bytes(), u64::MAX, 0);

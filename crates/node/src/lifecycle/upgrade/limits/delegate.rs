@@ -1,4 +1,4 @@
-//! Forwards an old process's rate limit decisions to the current process.
+//! Forwards an old process's rate limit decisions and other changes to the current process.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -23,8 +23,8 @@ pub(crate) struct TokenDelegate {
     link: watch::Sender<Option<Arc<Link>>>,
     /// Delivers charges, because a worker's runtime can stop as soon as its last request ends.
     runtime: OnceLock<Handle>,
-    /// Each charge in flight has a receiver.
-    charges: watch::Sender<()>,
+    /// Each delivery in flight has a receiver.
+    deliveries: watch::Sender<()>,
 }
 
 impl TokenDelegate {
@@ -41,9 +41,22 @@ impl TokenDelegate {
         self.link.subscribe()
     }
 
-    /// Waits until no charge is in flight.
-    pub(in crate::lifecycle::upgrade) async fn charges_delivered(&self) {
-        self.charges.closed().await;
+    /// Sends `request` to the current process, and returns whether that has accepted it. This
+    /// process does not exit before the future has ended.
+    pub(in crate::lifecycle::upgrade) fn deliver(
+        &self,
+        request: Request,
+    ) -> impl Future<Output = bool> + use<> {
+        let (links, in_flight) = (self.subscribe(), self.deliveries.subscribe());
+        async move {
+            let _in_flight = in_flight;
+            call::<()>(links, request).await.is_some()
+        }
+    }
+
+    /// Waits until no delivery is in flight.
+    pub(in crate::lifecycle::upgrade) async fn all_delivered(&self) {
+        self.deliveries.closed().await;
     }
 }
 
@@ -72,12 +85,11 @@ impl OwnerClient for TokenDelegate {
     /// delivered or is rejected.
     fn forward_charge(&self, charge: DelegatedCharge, on_failure: Box<dyn FnOnce() + Send>) {
         let Some(runtime) = self.runtime.get() else { return on_failure() };
-        let (links, in_flight) = (self.subscribe(), self.charges.subscribe());
+        let delivery = self.deliver(Request::Charge(charge));
         runtime.spawn(async move {
-            if call::<()>(links, Request::Charge(charge)).await.is_none() {
+            if !delivery.await {
                 on_failure();
             }
-            drop(in_flight);
         });
     }
 }
