@@ -46,7 +46,8 @@ impl LimitIdentity {
 pub struct UsageIds {
     /// The salt for hashing keys.
     pub salt: Salt,
-    /// One entry for each rule, route and shared limit that has rate limits.
+    /// One entry for each rule, route and shared limit that has rate limits, followed by the removed
+    /// lists.
     pub lists: Arc<[ListId]>,
     /// The requests that the limits count.
     #[serde(default, skip_serializing_if = "UsageLayout::is_empty")]
@@ -101,12 +102,19 @@ pub struct ListTraits {
     pub port: u16,
     /// The name within the rule.
     pub name: u64,
-    /// The first host and the first path of the route. Only 0.8.0 compares it.
+    /// The first host and the first path of the route.
     pub path: u64,
     /// The addresses of the backends.
     pub backends: u64,
     /// Whether the rule is named after a specific address, which may differ between nodes.
     pub is_named_by_address: bool,
+}
+
+impl UsageIds {
+    /// The lists that have not been removed.
+    pub fn in_use(&self) -> &[ListId] {
+        &self.lists[..self.lists.partition_point(|list| !list.is_removed)]
+    }
 }
 
 impl Salt {

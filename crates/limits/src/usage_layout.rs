@@ -9,6 +9,9 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use tidegate_base::common::LimitId;
 
+/// The usage of a limit that refills within this time is not worth a copy.
+const MAX_SHORT_PERIOD_SECS: u64 = 60;
+
 /// The limits of a node, and the requests that they count.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UsageLayout {
@@ -21,8 +24,10 @@ pub struct UsageLayout {
 /// The routes and the limits of one rule.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RuleLayout {
-    /// The rule's name, or only its port if it is named after an address.
+    /// The rule's name, or only its port if the rule is unnamed.
     pub name: String,
+    /// Whether the rule has the default name, which is its first address.
+    pub is_unnamed: bool,
     /// Each listen address, with its first and last port.
     pub listen: Vec<(IpAddr, u16, u16)>,
     /// Whether the addresses are for UDP.
@@ -40,7 +45,7 @@ pub struct RuleLayout {
 /// A part of an earlier version of a rule.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FormerRule {
-    /// Its routes list only the limits whose usage was not continued.
+    /// The rule, whose routes list only the limits whose usage was not continued.
     pub rule: RuleLayout,
     /// When all that usage has expired, in Unix milliseconds.
     pub expires_ms: u64,
@@ -49,13 +54,13 @@ pub struct FormerRule {
 /// One rate limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CountingLimit {
-    /// The [configured ID](crate::usage_ids::ListId::configured) of its list.
+    /// The [configured ID](crate::usage_ids::ListId::configured) of the list that has the limit.
     pub list: LimitId,
     /// The ID in use.
     pub id: LimitId,
-    /// A hash of its key and its unit.
+    /// A hash of the key and the unit.
     pub key: u64,
-    /// Its window, or the time in which an empty bucket refills.
+    /// The window, or the time in which an empty bucket refills.
     pub period_secs: u64,
     /// The longest period of the limit, its plans and its overrides.
     pub max_period_secs: u64,
@@ -65,16 +70,16 @@ pub struct CountingLimit {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RouteLayout {
-    /// Any of these hosts.
+    /// The request must have one of these hosts.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub hosts: Vec<String>,
-    /// Any of these paths.
+    /// The request must have one of these paths.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub paths: Vec<PathLayout>,
-    /// Any of these methods.
+    /// The request must have one of these methods.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub methods: Vec<String>,
-    /// All of these tests, each with a hash of the header or parameter that it applies to.
+    /// The request must pass all these tests. The number is a hash of the header or parameter.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub conditions: Vec<(u32, ValueLayout)>,
     /// Indexes into [`RuleLayout::limits`].
@@ -100,8 +105,8 @@ pub enum PathLayout {
 pub enum ValueLayout {
     /// The value has one of these hashes.
     OneOf(Vec<u32>),
-    /// The client is in a network or a list with one of these hashes. Different entries may overlap.
-    Within(Vec<u32>),
+    /// The client is in one of these networks or named lists. The contents of a list are unknown.
+    Within(Vec<String>),
     /// The name occurs.
     Present,
     /// The name does not occur.
@@ -125,9 +130,19 @@ impl UsageLayout {
     pub fn is_empty(&self) -> bool {
         self.rules.is_empty() && self.former.is_empty()
     }
+
+    /// The limits of the running rules.
+    pub fn limits(&self) -> impl Iterator<Item = &CountingLimit> {
+        self.rules.iter().flat_map(|rule| &rule.limits)
+    }
 }
 
 impl RuleLayout {
+    /// The first listen port.
+    pub fn port(&self) -> Option<u16> {
+        self.listen.first().map(|(_, port, _)| *port)
+    }
+
     /// The limits that count the requests of the route at `index`.
     pub fn limits_of(&self, index: usize) -> impl Iterator<Item = &CountingLimit> + Clone {
         self.routes[index].limits.iter().filter_map(|limit| self.limits.get(*limit))
@@ -135,6 +150,11 @@ impl RuleLayout {
 }
 
 impl CountingLimit {
+    /// Whether the usage lasts long enough to be copied in a split or a merge.
+    pub fn is_long(&self) -> bool {
+        self.max_period_secs > MAX_SHORT_PERIOD_SECS
+    }
+
     /// Usage passes only between limits with the same counter: the key, the unit and the period.
     pub fn counter(&self) -> (u64, u64) {
         (self.key, self.period_secs)

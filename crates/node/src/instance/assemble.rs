@@ -30,6 +30,7 @@ use crate::change::usage_ids::{self, PreviousUsage};
 use crate::events::{self, EventRing};
 use crate::instance::Node;
 use crate::lifecycle::boot_error::BootError;
+use crate::lifecycle::last_good::LastGoodStore;
 use crate::lifecycle::upgrade::{CommandGate, Takeover};
 use crate::listeners::Listeners;
 use crate::peers::peer_calls::PeerClient;
@@ -85,7 +86,12 @@ pub(super) async fn assemble(
     let owner = Box::pin(claim_state(&plan, &rule_deps.resolver, predecessor)).await;
     let owner = owner.map_err(BootError::ForeignState)?;
     let usage = takeover.map_or_else(|| PreviousUsage::read(&plan), |from| from.usage(&plan));
-    usage_ids::inherit(&plan, usage, &rule_deps.limiters);
+    usage_ids::inherit(
+        &plan,
+        usage,
+        || LastGoodStore::load_from_state_dir(&plan),
+        &rule_deps.limiters,
+    );
     let stores = Stores::open(&plan, &name, &rule_deps, key_store, owner, phase.is_successor)?;
     // The new process of an upgrade inherits the wait.
     phase.set_awaiting_state(!phase.is_successor && begin_wait(&plan));

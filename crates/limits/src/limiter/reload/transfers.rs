@@ -14,16 +14,21 @@ use crate::limiter::tiers::tier_name;
 use crate::plan::Algorithm;
 
 /// The number of complete copies that one edit may make of any table.
-const MAX_FULL_COPIES: usize = 16;
+const MAX_FULL_COPIES: usize = 64;
 /// The number of keys that one edit may copy from any table, summed over all copies.
-const MAX_COPIED_KEYS: usize = 1 << 20;
+const MAX_COPIED_KEYS: usize = 1 << 22;
 /// Beyond this many keys, the oldest usage of removed limits is dropped.
 const MAX_RETAINED_KEYS: usize = 1 << 22;
+
+/// The maximum number of keys that each of `copies` limits receives from a table with `keys` keys.
+pub fn max_keys_per_copy(keys: usize, copies: usize) -> usize {
+    MAX_COPIED_KEYS.max(MAX_FULL_COPIES * keys) / copies.max(1)
+}
 
 /// Reduces the `used` tokens of a table to the keys that each of `copies` limits receives. If very
 /// many limits take over from one large table, they get only the keys with the largest usage.
 pub fn fit_copies(used: &mut Vec<(KeyHash, f64)>, copies: usize) {
-    let max = MAX_COPIED_KEYS.max(MAX_FULL_COPIES * used.len()) / copies.max(1);
+    let max = max_keys_per_copy(used.len(), copies);
     if used.len() > max {
         used.select_nth_unstable_by(max, |a, b| b.1.total_cmp(&a.1).then(a.0.cmp(&b.0)));
         used.truncate(max);
@@ -183,9 +188,9 @@ mod tests {
     use crate::Quota;
 
     #[test]
-    fn large_table_is_copied_completely_to_a_few_limits_and_in_part_to_very_many() {
+    fn large_table_is_copied_completely_to_64_limits_and_in_part_to_very_many() {
         let table = Vec::from_iter((0..100_000_u32).map(|n| (KeyHash(n.into()), f64::from(n))));
-        for (copies, expected) in [(1, 100_000), (16, 100_000), (1000, 1600)] {
+        for (copies, expected) in [(1, 100_000), (20, 100_000), (64, 100_000), (1000, 6400)] {
             let mut used = table.clone();
             fit_copies(&mut used, copies);
             assert_eq!(used.len(), expected);

@@ -8,10 +8,8 @@ use tidegate_base::common::{LimitId, stable_hash};
 use tidegate_limits::usage_ids::{ListId, ListTraits, Salt, UsageIds};
 use tidegate_limits::usage_layout::UsageLayout;
 
-use super::comparison::Comparison;
-use super::lists::NamedList;
-use super::pairing::find_predecessors;
-use super::transfers::{UsageChange, follow_requests};
+use super::comparison::find_moves;
+use super::pairing::Pairing;
 
 /// Maximum number of lists in a response, which must not exceed 1 MiB. A list takes up to 200 bytes.
 const MAX_LISTS: usize = 4096;
@@ -34,7 +32,7 @@ struct PeerList(LimitId, LimitId, u64, [u64; 6], u16, bool);
 
 impl PeerIds {
     pub(crate) fn new(ids: &UsageIds) -> Self {
-        let others = ids.lists.iter().filter(|list| !list.is_removed && !list.needs_agreement());
+        let others = ids.in_use().iter().filter(|list| !list.needs_agreement());
         let lists = needing_agreement(ids).chain(others).take(MAX_LISTS).map(PeerList::new);
         let (salt, weight) = (ids.salt.value, ids.salt.weight);
         PeerIds { salt, weight, lists: lists.collect(), layout: Arc::default() }
@@ -49,8 +47,10 @@ impl PeerIds {
         PeerIds { layout: Arc::new(layout), ..self }
     }
 
-    fn lists(&self) -> Vec<ListId> {
-        self.lists.iter().copied().map(PeerList::expand).collect()
+    /// The peer's lists and layout.
+    pub(super) fn expand(&self) -> UsageIds {
+        let lists = self.lists.iter().copied().map(PeerList::expand).collect();
+        UsageIds { lists, layout: Arc::clone(&self.layout), ..UsageIds::default() }
     }
 }
 
@@ -84,11 +84,17 @@ pub(super) fn digest(ids: &UsageIds) -> u64 {
 /// never exchange their salts.
 pub(super) fn adopt(own: &UsageIds, peer: &PeerIds) -> UsageIds {
     let (weight, value) = (own.salt.weight, own.salt.value).max((peer.weight, peer.salt));
-    let mut adopted = HashMap::new();
-    let peer_lists = peer.lists();
-    for (index, other) in counterparts(own, &peer_lists, &peer.layout) {
+    let (peer, mut adopted) = (peer.expand(), HashMap::new());
+    // The lists pair as if an edit had turned the peer's rules into the local rules.
+    let mut pairing = Pairing::new(&peer, own, &find_moves(&peer, own));
+    pairing.retain(|other, list| is_same_list(other, list, own.is_tentative));
+    pairing.pair_in_order(signature, |peer_count, own_count| peer_count == own_count);
+    for (index, other) in pairing.predecessors.into_iter().enumerate() {
         let list = &own.lists[index];
-        if other.id != list.id && prevails(other, list, own.is_tentative) {
+        if let Some(other) = other
+            && other.id != list.id
+            && prevails(other, list, own.is_tentative)
+        {
             adopted.insert(index, ListId { id: other.id, since_ms: other.since_ms, ..*list });
         }
     }
@@ -103,21 +109,6 @@ pub(super) fn adopt(own: &UsageIds, peer: &PeerIds) -> UsageIds {
         is_tentative: false,
         ..own.clone()
     }
-}
-
-/// The effect of an edit from the rules of `peer` to those of `own`, which has adopted its IDs.
-pub(super) fn change_from(peer: &PeerIds, own: &UsageIds, unix_ms: u64) -> UsageChange {
-    let layout = Arc::clone(&peer.layout);
-    let old = UsageIds { lists: peer.lists().into(), layout, ..UsageIds::default() };
-    let lists = Vec::from_iter(own.lists.iter().copied().filter(|list| !list.is_removed));
-    let comparison =
-        Comparison::new((&old.layout.rules, &old.lists), (&own.layout.rules, &named_lists(own)));
-    follow_requests(&comparison, &old, &lists, unix_ms)
-}
-
-fn named_lists(ids: &UsageIds) -> Vec<NamedList> {
-    let in_use = ids.lists.iter().filter(|list| !list.is_removed);
-    in_use.map(|list| (list.configured, list.traits)).collect()
 }
 
 fn needing_agreement(ids: &UsageIds) -> impl Iterator<Item = &ListId> {
@@ -137,49 +128,8 @@ fn prevails(peer: &ListId, own: &ListId, is_newcomer: bool) -> bool {
 }
 
 /// Identifies a list regardless of the address after which its rule is named.
-fn signature(traits: &ListTraits) -> Option<u64> {
-    let parts = [traits.keys, traits.quotas, traits.name, traits.port.into()];
-    let hash = parts.iter().fold(0, |hash, part| stable_hash(hash, &part.to_be_bytes()));
-    traits.is_named_by_address.then_some(hash)
-}
-
-/// Pairs the index of each `own` list with a list of the peer, as if an edit had turned the peer's
-/// rules into the local rules. The remaining lists of rules that are named after an address pair by
-/// their signature, in file order.
-fn counterparts<'a>(
-    own: &UsageIds,
-    peer: &'a [ListId],
-    layout: &UsageLayout,
-) -> Vec<(usize, &'a ListId)> {
-    let in_use = Vec::from_iter(own.lists.iter().enumerate().filter(|(_, list)| !list.is_removed));
-    let named = named_lists(own);
-    let comparison = (!layout.rules.is_empty())
-        .then(|| Comparison::new((&layout.rules, peer), (&own.layout.rules, &named)));
-    let mut pairs = Vec::new();
-    let mut groups: HashMap<u64, (Vec<usize>, Vec<&ListId>)> = HashMap::new();
-    for ((index, list), other) in
-        in_use.into_iter().zip(find_predecessors(peer, &named, comparison.as_ref()))
-    {
-        if let Some(other) = other
-            && is_same_list(other, list, own.is_tentative)
-        {
-            pairs.push((index, other));
-        } else if let Some(signature) = signature(&list.traits) {
-            groups.entry(signature).or_default().0.push(index);
-        }
-    }
-    let paired: HashSet<_> = pairs.iter().map(|(_, list)| list.configured).collect();
-    for list in peer.iter().filter(|list| !paired.contains(&list.configured)) {
-        if let Some((_, lists)) = signature(&list.traits).and_then(|hash| groups.get_mut(&hash)) {
-            lists.push(list);
-        }
-    }
-    for (indexes, lists) in groups.into_values() {
-        if indexes.len() == lists.len() {
-            pairs.extend(indexes.into_iter().zip(lists));
-        }
-    }
-    pairs
+fn signature(list: &ListTraits) -> Option<[u64; 4]> {
+    list.is_named_by_address.then_some([list.keys, list.quotas, list.name, list.port.into()])
 }
 
 /// Nodes may serve different sites, so a pair across nodes needs more evidence than a pair across an

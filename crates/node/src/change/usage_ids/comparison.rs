@@ -5,72 +5,61 @@ use std::net::{IpAddr, SocketAddr};
 
 use tidegate_base::common::{LimitId, ListenAddr};
 use tidegate_http::route::shared_requests;
-use tidegate_limits::usage_ids::ListId;
+use tidegate_limits::usage_ids::UsageIds;
 use tidegate_limits::usage_layout::{CountingLimit, RuleLayout};
 
 use super::layout::router_entries;
-use super::lists::NamedList;
 
-/// Two versions of a node's rules.
-pub(super) struct Comparison<'a> {
-    pub(super) old: &'a [RuleLayout],
-    pub(super) new: &'a [RuleLayout],
-    /// The requests whose limits may differ, in file order.
-    pub(super) moves: Vec<MovedRequests>,
-}
+/// The evidence that a rule at a new address gets the clients of an old rule, strongest first.
+const MOVED_RULE: [fn(&RuleLayout, &RuleLayout) -> bool; 3] = [
+    |old, new| old.name == new.name,
+    // The node may have got another IP address.
+    |old, new| old.port() == new.port(),
+    // Another port also renames a rule without a `name`.
+    |old, new| {
+        (old.is_unnamed || new.is_unnamed)
+            && old.backends == new.backends
+            && old.routes == new.routes
+    },
+];
 
-/// The index of a rule, and of one of its routes.
-pub(super) type RouteIndex = (usize, usize);
-
-/// Some requests, with the route that has served them and the route that serves them now.
+/// Some requests, with the route that has served them and the route that serves them now. A route
+/// is given by the index of its rule and its index in that rule.
 pub(super) struct MovedRequests {
-    pub(super) from: Option<RouteIndex>,
-    pub(super) to: Option<RouteIndex>,
+    pub(super) from: Option<(usize, usize)>,
+    pub(super) to: Option<(usize, usize)>,
 }
 
-impl<'a> Comparison<'a> {
-    pub(super) fn new(
-        (old, old_lists): (&'a [RuleLayout], &[ListId]),
-        (new, new_lists): (&'a [RuleLayout], &[NamedList]),
-    ) -> Self {
-        let running = old_lists.iter().filter(|list| !list.is_removed);
-        let running: HashSet<_> =
-            running.map(|list| (list.configured, list.traits.clients)).collect();
-        let kept =
-            new_lists.iter().filter(|(name, traits)| running.contains(&(*name, traits.clients)));
-        let kept: HashSet<LimitId> = kept.map(|(name, _)| *name).collect();
-        let mut moves = Vec::new();
-        for pair in pair_rules(old, new) {
-            let all_routes = |rules: &[RuleLayout], rule: usize| {
-                (0..rules[rule].routes.len()).map(move |route| Some((rule, route)))
-            };
-            match pair {
-                (Some(before), Some(after)) => {
-                    let routes = changed_routes(&old[before], &new[after], &kept).into_iter();
-                    moves.extend(routes.map(|(from, to)| MovedRequests {
-                        from: Some((before, from)),
-                        to: Some((after, to)),
-                    }));
-                }
-                (Some(rule), None) => {
-                    moves
-                        .extend(all_routes(old, rule).map(|from| MovedRequests { from, to: None }));
-                }
-                (None, Some(rule)) => {
-                    moves.extend(all_routes(new, rule).map(|to| MovedRequests { from: None, to }));
-                }
-                (None, None) => {}
-            }
-        }
-        Comparison { old, new, moves }
-    }
-
-    /// The limits that have counted the `moved` requests, and those that count them now.
-    pub(super) fn limits(&self, moved: &MovedRequests) -> [Vec<&'a CountingLimit>; 2] {
-        [(self.old, moved.from), (self.new, moved.to)].map(|(rules, route)| {
+impl MovedRequests {
+    /// The limits that have counted the requests, and the limits that count them now.
+    pub(super) fn limits<'a>(
+        &self,
+        old: &'a UsageIds,
+        new: &'a UsageIds,
+    ) -> [Vec<&'a CountingLimit>; 2] {
+        [(&old.layout.rules, self.from), (&new.layout.rules, self.to)].map(|(rules, route)| {
             route.into_iter().flat_map(|(rule, route)| rules[rule].limits_of(route)).collect()
         })
     }
+}
+
+/// Finds the requests whose limits may differ between two versions of a node's rules.
+pub(super) fn find_moves(old: &UsageIds, new: &UsageIds) -> Vec<MovedRequests> {
+    let [before, after] = [old, new].map(|ids| -> HashSet<_> {
+        ids.in_use().iter().map(|list| (list.configured, list.traits.clients)).collect()
+    });
+    let kept = before.intersection(&after).map(|(name, _)| *name).collect();
+    let (old, new) = (&old.layout.rules, &new.layout.rules);
+    let (pairs, mut moves) = (pair_rules(old, new), Vec::new());
+    for &(before, after) in &pairs {
+        for (from, to) in changed_routes(&old[before], &new[after], &kept) {
+            moves.push(MovedRequests { from: Some((before, from)), to: Some((after, to)) });
+        }
+    }
+    let (continued, continuing) = pairs.into_iter().unzip();
+    moves.extend(routes_except(old, continued).map(|from| MovedRequests { from, to: None }));
+    moves.extend(routes_except(new, continuing).map(|to| MovedRequests { from: None, to }));
+    moves
 }
 
 /// The pairs of an `old` and a `new` route that pass `is_relevant`, and both serve some request.
@@ -102,85 +91,59 @@ fn changed_routes(
     new: &RuleLayout,
     kept: &HashSet<LimitId>,
 ) -> BTreeSet<(usize, usize)> {
-    let [before, after] = [old, new].map(|rule| {
-        Vec::from_iter((0..rule.routes.len()).map(|route| {
-            let limits = rule.limits_of(route);
-            let names = limits
-                .map(|limit| kept.contains(&limit.list).then_some((limit.list, limit.counter())));
-            names.collect::<Option<Vec<_>>>()
-        }))
-    });
-    let differs = |old: usize, new: usize| before[old].is_none() || before[old] != after[new];
+    let name = |limit: &CountingLimit| (limit.list, limit.counter());
+    let differs = |before: usize, after: usize| {
+        old.limits_of(before).map(name).ne(new.limits_of(after).map(name))
+            || old.limits_of(before).any(|limit| !kept.contains(&limit.list))
+    };
     let is_unchanged = old.routes == new.routes
         && old.decodes_paths == new.decodes_paths
         && !(0..old.routes.len()).any(|route| differs(route, route));
     if is_unchanged { BTreeSet::new() } else { shared_routes(old, new, differs) }
 }
 
-/// Pairs the rules that share an address. A new rule at another address gets the clients of its
-/// namesake, or else of a rule that has left its port, as when a node gets another IP address.
-/// For an unnamed rule, the last resort is the only remaining rule with the same backends and routes.
-fn pair_rules(old: &[RuleLayout], new: &[RuleLayout]) -> BTreeSet<(Option<usize>, Option<usize>)> {
+/// Pairs the rules that share an address, and then the rules that [have moved](MOVED_RULE).
+fn pair_rules(old: &[RuleLayout], new: &[RuleLayout]) -> BTreeSet<(usize, usize)> {
     let mut by_address: HashMap<_, _> =
         old.iter().map(|rule| (&rule.listen, rule.is_udp, &rule.name)).zip(0..).collect();
-    let (mut pairs, mut changed) = (BTreeSet::new(), Vec::new());
-    for (index, rule) in new.iter().enumerate() {
+    let (mut pairs, mut added) = (BTreeSet::new(), Vec::new());
+    for (after, rule) in new.iter().enumerate() {
         match by_address.remove(&(&rule.listen, rule.is_udp, &rule.name)) {
-            Some(before) => _ = pairs.insert((Some(before), Some(index))),
-            None => changed.push(index),
+            Some(before) => _ = pairs.insert((before, after)),
+            None => added.push(after),
         }
     }
-    let candidates: BTreeSet<usize> = by_address.into_values().collect();
-    let (mut unpaired, mut moved) = (candidates.clone(), Vec::new());
-    for after in changed {
+    let removed: BTreeSet<usize> = by_address.into_values().collect();
+    let mut unpaired = removed.clone();
+    added.retain(|&after| {
         let count = pairs.len();
-        for &before in
-            candidates.iter().filter(|before| share_an_address(&old[**before], &new[after]))
-        {
-            pairs.insert((Some(before), Some(after)));
+        for &before in removed.iter().filter(|at| share_an_address(&old[**at], &new[after])) {
+            pairs.insert((before, after));
             unpaired.remove(&before);
         }
-        if pairs.len() == count {
-            moved.push(after);
-        }
+        pairs.len() == count
+    });
+    for has_moved in MOVED_RULE {
+        added.retain(|&after| {
+            // A rule keeps its usage by name even if another rule has taken its address.
+            let namesakes = removed.iter().filter(|at| old[**at].name == new[after].name);
+            let found = unpaired.iter().chain(namesakes).copied().find(|&before| {
+                old[before].is_udp == new[after].is_udp && has_moved(&old[before], &new[after])
+            });
+            let Some(before) = found else { return true };
+            pairs.insert((before, after));
+            unpaired.remove(&before);
+            false
+        });
     }
-    let port = |rule: &RuleLayout| (rule.is_udp, rule.listen.first().map(|range| range.1));
-    // Namesakes come first, so that no other rule on their port takes their place.
-    moved
-        .sort_by_key(|after| candidates.iter().all(|before| old[*before].name != new[*after].name));
-    let mut remaining = Vec::new();
-    for after in moved {
-        let namesake =
-            unpaired.iter().chain(&candidates).find(|before| old[**before].name == new[after].name);
-        let on_port = || unpaired.iter().find(|before| port(&old[**before]) == port(&new[after]));
-        let Some(before) = namesake.or_else(on_port).copied() else {
-            remaining.push(after);
-            continue;
-        };
-        unpaired.remove(&before);
-        pairs.insert((Some(before), Some(after)));
-    }
-    // A rule without a `name` is named after its address, so another port also renames it.
-    for after in remaining {
-        let mut copies =
-            unpaired.iter().filter(|before| is_unnamed_copy(&old[**before], &new[after]));
-        let before = match (copies.next(), copies.next()) {
-            (Some(before), None) => Some(*before),
-            _ => None,
-        };
-        unpaired.retain(|other| Some(*other) != before);
-        pairs.insert((before, Some(after)));
-    }
-    pairs.extend(unpaired.into_iter().map(|before| (Some(before), None)));
     pairs
 }
 
-fn is_unnamed_copy(old: &RuleLayout, new: &RuleLayout) -> bool {
-    let is_unnamed = |rule: &RuleLayout| {
-        rule.listen.first().is_some_and(|(_, port, _)| rule.name.contains(&format!(":{port}")))
-    };
-    (is_unnamed(old) || is_unnamed(new))
-        && old.is_udp == new.is_udp
-        && old.backends == new.backends
-        && old.routes == new.routes
+/// The routes of all `rules` but the `excluded` rules.
+fn routes_except(
+    rules: &[RuleLayout],
+    excluded: HashSet<usize>,
+) -> impl Iterator<Item = Option<(usize, usize)>> {
+    let others = (0..rules.len()).filter(move |rule| !excluded.contains(rule));
+    others.flat_map(|rule| (0..rules[rule].routes.len()).map(move |route| Some((rule, route))))
 }

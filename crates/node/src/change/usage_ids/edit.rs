@@ -4,17 +4,17 @@ use std::collections::HashSet;
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
-use tidegate_base::common::LimitId;
 use tidegate_config::RuleSet;
 use tidegate_limits::usage_ids::{ListId, UsageIds};
 use tidegate_limits::usage_layout::UsageLayout;
 use tidegate_proxy::RuleSpec;
 
-use super::comparison::Comparison;
+use super::assumed::assumed_transfers;
+use super::comparison::find_moves;
 use super::layout::describe_rule;
-use super::lists::{List, lists_of};
-use super::pairing::find_predecessors;
-use super::transfers::{UsageChange, follow_requests};
+use super::lists::lists_of;
+use super::pairing::Pairing;
+use super::transfers::follow_requests;
 
 /// Maximum number of removed lists whose ID is remembered.
 const MAX_REMOVED: usize = 1024;
@@ -46,70 +46,62 @@ impl EditCache {
     }
 }
 
-/// Returns the IDs for `rules`. Each list keeps the ID of its [predecessor](find_predecessors).
+/// Returns the IDs for `rules`. Each list keeps the ID of its [predecessor](Pairing).
 pub(crate) fn follow_edit(old: &UsageIds, rules: &RuleSet, unix_ms: u64) -> UsageIds {
+    let mut new = UsageIds { needs_rebuild: false, transfers: Arc::default(), ..old.clone() };
     // A node that waits for shared rules has not removed its limits.
     if rules.is_empty() {
-        return UsageIds { needs_rebuild: false, transfers: Arc::default(), ..old.clone() };
+        return new;
     }
-    let (mut new, mut layouts) = (Vec::new(), Vec::new());
+    let (mut lists, mut layout) = (Vec::new(), UsageLayout::default());
     for rule in rules {
-        let lists = lists_of(rule);
-        layouts.push(describe_rule(rule, &lists));
-        new.extend(lists);
+        let added = lists_of(rule);
+        layout.rules.push(describe_rule(rule, &added));
+        lists.extend(added);
     }
-    let named = Vec::from_iter(new.iter().map(|list| (list.configured, list.traits)));
-    let comparison = Comparison::new((&old.layout.rules, &old.lists), (&layouts, &named));
-    let has_layout = !old.layout.rules.is_empty();
-    let predecessors = find_predecessors(&old.lists, &named, has_layout.then_some(&comparison));
-    let moves = comparison.moves;
-    let mut lists = assign_ids(&old.lists, &new, predecessors, unix_ms);
-
-    let ids = new.iter().zip(&lists).flat_map(|(list, assigned)| list.limit_ids(assigned.id));
-    for (limit, id) in layouts.iter_mut().flat_map(|rule| &mut rule.limits).zip(ids) {
-        limit.id = id;
-    }
-    let comparison = Comparison { old: &old.layout.rules, new: &layouts, moves };
-    let UsageChange { transfers, former } = follow_requests(&comparison, old, &lists, unix_ms);
-
-    let names: HashSet<_> = lists.iter().map(|list| list.configured).collect();
-    let in_use: HashSet<_> = lists.iter().map(|list| list.id).collect();
-    let removed = old.lists.iter().filter(|old| {
-        old.id != old.configured && !in_use.contains(&old.id) && !names.contains(&old.configured)
-    });
-    lists.extend(removed.take(MAX_REMOVED).map(|old| ListId { is_removed: true, ..*old }));
-    UsageIds {
-        salt: old.salt,
-        lists: lists.into(),
-        layout: Arc::new(UsageLayout { rules: layouts, former }),
-        transfers: transfers.into_iter().collect(),
-        needs_rebuild: false,
-        is_tentative: old.is_tentative,
-    }
-}
-
-fn assign_ids(
-    old: &[ListId],
-    new: &[List<'_>],
-    predecessors: Vec<Option<&ListId>>,
-    unix_ms: u64,
-) -> Vec<ListId> {
-    let mut taken: HashSet<_> = old.iter().map(|list| list.id).collect();
-    let assign = |(list, predecessor): (&List<'_>, Option<&ListId>)| ListId {
+    new.layout = Arc::new(layout);
+    new.lists = Arc::from_iter(lists.iter().map(|list| ListId {
         configured: list.configured,
-        id: predecessor.map_or_else(|| take_free_id(list.configured, &mut taken), |old| old.id),
-        since_ms: predecessor.map_or(unix_ms, |old| old.since_ms),
+        id: list.configured,
+        since_ms: unix_ms,
         is_removed: false,
         traits: list.traits,
-    };
-    new.iter().zip(predecessors).map(assign).collect()
+    }));
+    let moves = find_moves(old, &new);
+    new.lists = assign_ids(&old.lists, &new.lists, Pairing::new(old, &new, &moves).predecessors);
+    let ids = lists.iter().zip(new.in_use()).flat_map(|(list, own)| list.limit_ids(own.id));
+    let ids = Vec::from_iter(ids);
+    let limits = Arc::make_mut(&mut new.layout).rules.iter_mut().flat_map(|rule| &mut rule.limits);
+    limits.zip(ids).for_each(|(limit, id)| limit.id = id);
+
+    let (mut transfers, former) = follow_requests((old, &new), &moves, unix_ms);
+    if old.layout.rules.is_empty() && !old.lists.is_empty() {
+        transfers = assumed_transfers((old, &new), &lists);
+    }
+    Arc::make_mut(&mut new.layout).former = former;
+    UsageIds { transfers: transfers.into_iter().collect(), ..new }
 }
 
-/// Returns `configured`, or an ID that derives from it if it has the usage of a renamed list.
-fn take_free_id(configured: LimitId, taken: &mut HashSet<LimitId>) -> LimitId {
-    let mut id = configured;
-    while !taken.insert(id) {
-        id = id.part("again");
+/// Returns the `new` lists under the IDs of their `predecessors`, and then the removed lists whose
+/// name would not lead back to their ID.
+fn assign_ids(old: &[ListId], new: &[ListId], predecessors: Vec<Option<&ListId>>) -> Arc<[ListId]> {
+    let mut taken: HashSet<_> = old.iter().map(|list| list.id).collect();
+    let mut lists = new.to_vec();
+    for (list, predecessor) in lists.iter_mut().zip(predecessors) {
+        if let Some(old) = predecessor {
+            (list.id, list.since_ms) = (old.id, old.since_ms);
+            continue;
+        }
+        // A renamed list may have its usage under the ID of this name.
+        while !taken.insert(list.id) {
+            list.id = list.id.part("again");
+        }
     }
-    id
+    let (names, ids): (HashSet<_>, HashSet<_>) =
+        lists.iter().map(|list| (list.configured, list.id)).unzip();
+    let removed = old.iter().filter(|old| {
+        old.id != old.configured && !ids.contains(&old.id) && !names.contains(&old.configured)
+    });
+    lists.extend(removed.take(MAX_REMOVED).map(|old| ListId { is_removed: true, ..*old }));
+    lists.into()
 }

@@ -1,8 +1,11 @@
 //! Converts a rule to its [`RuleLayout`], and a layout to the entries of a router.
 
 use std::collections::HashMap;
+use std::net::IpAddr;
 
+use ipnet::IpNet;
 use tidegate_base::common::{LimitId, stable_hash};
+use tidegate_base::networks::set::NetworkSet;
 use tidegate_http::route::{Condition, MatchPlan, Subject, ValueTest};
 use tidegate_http::uri::path::PathMatching;
 use tidegate_limits::usage_layout::{
@@ -13,11 +16,13 @@ use tidegate_proxy::http::match_plans;
 use tidegate_proxy::plan::PlaintextAction;
 use tidegate_proxy::plan::http_plan::{HttpPlan, PathMatch, RouteMatch};
 
-use super::lists::{List, backends_hash, is_named_by_address};
+use super::lists::{List, backends_hash, is_unnamed};
 use crate::peers::exchange::digest_of;
 
 /// Maximum number of combinations of header and parameter values that get their own entry.
 const MAX_COMBINATIONS: usize = 64;
+/// Maximum number of networks for which a `client` condition saves the contents of its named lists.
+const MAX_NETWORKS: usize = 1024;
 
 /// Describes `rule`, which has these `lists`. The caller must still set the ID of each limit.
 pub(super) fn describe_rule(rule: &RuleSpec, lists: &[List<'_>]) -> RuleLayout {
@@ -36,9 +41,10 @@ pub(super) fn describe_rule(rule: &RuleSpec, lists: &[List<'_>]) -> RuleLayout {
     let pools = rule.http.iter().flat_map(|http| http.pools()).chain([&rule.pool]);
     RuleLayout {
         name: match listen.first() {
-            Some((_, port, _)) if is_named_by_address(rule) => format!(":{port}"),
+            Some((_, port, _)) if is_unnamed(rule) => format!(":{port}"),
             _ => rule.name.to_string(),
         },
+        is_unnamed: is_unnamed(rule),
         listen,
         is_udp: rule.udp.is_some(),
         decodes_paths: rule
@@ -133,8 +139,13 @@ fn describe_condition(condition: &Condition) -> (u32, ValueLayout) {
         ValueTest::Present => ValueLayout::Present,
         ValueTest::Absent => ValueLayout::Absent,
         ValueTest::Regex(regex) => return (hash(&format!("{regex:?}")), ValueLayout::Present),
-        ValueTest::Within(networks) => {
-            ValueLayout::Within(networks.label().split(", ").map(hash).collect())
+        // A file changes without an edit, and at a different time on each node.
+        ValueTest::Within(set) if set.has_file() || set.iter().count() > MAX_NETWORKS => {
+            ValueLayout::Within(set.label().split(", ").map(str::to_owned).collect())
+        }
+        ValueTest::Within(set) => {
+            let networks = IpNet::aggregate(&set.iter().collect());
+            ValueLayout::Within(networks.iter().map(IpNet::to_string).collect())
         }
     };
     (name as u32, test)
@@ -145,23 +156,29 @@ fn combinations(conditions: &[(u32, ValueLayout)]) -> Vec<Vec<Condition>> {
     let mut combinations = vec![Vec::new()];
     for (name, test) in conditions {
         let named = |test| Condition { subject: Subject::Query, name: name.to_string(), test };
-        let one_of =
-            |values: &[u32]| named(ValueTest::OneOf(values.iter().map(u32::to_string).collect()));
-        // Different networks may overlap, so each gets its own name and contradicts no other.
-        let within = |entries: &[u32]| Condition {
-            name: format!("{name} {entries:?}"),
-            ..named(ValueTest::Present)
-        };
-        let can_split = |values: &[u32]| values.len() * combinations.len() <= MAX_COMBINATIONS;
+        let part_size =
+            |count: usize| if count * combinations.len() <= MAX_COMBINATIONS { 1 } else { count };
         let alternatives = match test {
-            ValueLayout::OneOf(values) if can_split(values) => {
-                values.chunks(1).map(one_of).collect()
+            ValueLayout::OneOf(values) => {
+                let values = Vec::from_iter(values.iter().map(u32::to_string));
+                let parts = values.chunks(part_size(values.len()));
+                parts.map(|part| named(ValueTest::OneOf(part.to_vec()))).collect()
             }
-            ValueLayout::OneOf(values) => vec![one_of(values)],
-            ValueLayout::Within(entries) if can_split(entries) => {
-                entries.chunks(1).map(within).collect()
+            ValueLayout::Within(entries) => {
+                let networks = Vec::from_iter(entries.iter().filter_map(|entry| network(entry)));
+                let sets = networks.chunks(part_size(networks.len())).map(|part| {
+                    Condition::client(NetworkSet::new(
+                        format!("{part:?}"),
+                        part.to_vec(),
+                        Vec::new(),
+                    ))
+                });
+                // A list may overlap with anything, so it gets a name that contradicts no condition.
+                let lists = entries.iter().filter(|entry| network(entry).is_none());
+                let lists =
+                    lists.map(|list| Condition { name: list.clone(), ..named(ValueTest::Present) });
+                sets.chain(lists).collect()
             }
-            ValueLayout::Within(entries) => vec![within(entries)],
             ValueLayout::Present => vec![named(ValueTest::Present)],
             ValueLayout::Absent => vec![named(ValueTest::Absent)],
         };
@@ -172,4 +189,9 @@ fn combinations(conditions: &[(u32, ValueLayout)]) -> Vec<Vec<Condition>> {
         }
     }
     combinations
+}
+
+/// Returns `None` if the `entry` of a `client` condition is the name of a list.
+fn network(entry: &str) -> Option<IpNet> {
+    entry.parse().ok().or_else(|| entry.parse::<IpAddr>().ok().map(IpNet::from))
 }

@@ -16,9 +16,6 @@ use tidegate_proxy::upstream::PoolPlan;
 
 use crate::change::route_id::request_hash;
 
-/// The configured ID and the traits of a list.
-pub(super) type NamedList = (LimitId, ListTraits);
-
 /// The limits of one rule, route or shared limit.
 pub(super) struct List<'a> {
     pub(super) configured: LimitId,
@@ -26,7 +23,7 @@ pub(super) struct List<'a> {
     /// The limits, under their IDs from the configuration.
     pub(super) limits: Vec<CountingLimit>,
     /// Empty for a TCP or UDP rule.
-    plans: &'a [RequestLimitPlan],
+    pub(super) plans: &'a [RequestLimitPlan],
 }
 
 impl List<'_> {
@@ -63,12 +60,10 @@ pub(super) fn lists_of(rule: &RuleSpec) -> Vec<List<'_>> {
     lists
 }
 
-/// Whether `rule` is named after a specific address, which may differ between nodes.
-pub(super) fn is_named_by_address(rule: &RuleSpec) -> bool {
-    rule.listen_ranges.first().is_some_and(|range| {
-        !range.first().ip().is_unspecified()
-            && rule.name.0.trim_end_matches("-udp") == range.to_string()
-    })
+/// Whether `rule` has the default name, which is its first address.
+pub(super) fn is_unnamed(rule: &RuleSpec) -> bool {
+    let name = rule.name.0.trim_end_matches("-udp");
+    rule.listen_ranges.first().is_some_and(|range| name == range.to_string())
 }
 
 pub(super) fn backends_hash<'a>(pools: impl IntoIterator<Item = &'a PoolPlan>) -> u64 {
@@ -157,7 +152,8 @@ fn place(rule: &RuleSpec, name: &str, matches: &RouteMatch) -> ListTraits {
         name: stable_hash(0, name.as_bytes()),
         path: request_hash(&first, &[]),
         backends: backends_hash([&rule.pool]),
-        is_named_by_address: is_named_by_address(rule),
+        is_named_by_address: range.is_some_and(|range| !range.first().ip().is_unspecified())
+            && is_unnamed(rule),
         ..ListTraits::default()
     }
 }

@@ -11,6 +11,7 @@
 //! under another ID gets a transfer instead.
 
 mod agreement;
+mod assumed;
 mod comparison;
 mod edit;
 mod former_rules;

@@ -2,13 +2,14 @@
 
 use std::path::Path;
 
-use tidegate_base::common::stable_hash;
+use tidegate_base::common::{stable_hash, time};
 use tidegate_cluster::limits::usage_file::{self, SavedIds};
 use tidegate_cluster::limits::usage_store;
 use tidegate_config::Plan;
 use tidegate_limits::LimiterRegistry;
 use tidegate_limits::usage_ids::{Salt, UsageIds};
 
+use super::edit::follow_edit;
 use crate::admission::OwnerRecord;
 use crate::storage::registry::{OWNER, USAGE};
 
@@ -47,10 +48,17 @@ impl PreviousUsage {
 }
 
 /// Sets the IDs with which `limiters` start. A node without `previous` usage takes its salt from `plan`.
-pub(crate) fn inherit(plan: &Plan, previous: Option<PreviousUsage>, limiters: &LimiterRegistry) {
+/// `last_good` loads the configuration that ran last, which describes usage that has no layout.
+pub(crate) fn inherit(
+    plan: &Plan,
+    previous: Option<PreviousUsage>,
+    last_good: impl FnOnce() -> Option<Plan>,
+    limiters: &LimiterRegistry,
+) {
+    let has_usage = previous.is_some();
     let cluster = plan.cluster.as_ref();
     let configured = cluster.map_or(0, |cluster| cluster.client_salt());
-    let ids = match previous {
+    let mut ids = match previous {
         Some(PreviousUsage::Known(ids)) => ids,
         Some(PreviousUsage::Derived { is_clustered, is_plaintext }) => {
             let value = match cluster {
@@ -64,6 +72,16 @@ pub(crate) fn inherit(plan: &Plan, previous: Option<PreviousUsage>, limiters: &L
             UsageIds { salt: Salt { value: configured, ..Salt::default() }, ..UsageIds::default() }
         }
     };
+    if has_usage
+        && ids.layout.is_empty()
+        && let Some(earlier) = last_good()
+    {
+        let described = follow_edit(&ids, &earlier.rules, time::unix_ms());
+        // The copy may be outdated. A file of 0.7.0 or earlier has no lists that could show this.
+        if ids.lists.is_empty() || described.in_use() == ids.in_use() {
+            ids = described;
+        }
+    }
     let is_tentative = !ids.salt.is_clustered;
     if let Some(cluster) = cluster
         && is_tentative

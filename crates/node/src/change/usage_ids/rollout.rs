@@ -58,6 +58,28 @@ struct Survey {
     has_incapable_peer: bool,
 }
 
+impl Survey {
+    /// The `transfers` that a node with the status `own` opens for its edit.
+    fn transfers_to_open(
+        &self,
+        own: &TransferStatus,
+        transfers: &[UsageTransfer],
+    ) -> Vec<UsageTransfer> {
+        let mut transfers = transfers.to_vec();
+        // The source of a completed transfer has counted other requests since then.
+        transfers.retain(|transfer| !has_ended(&self.peers, transfer));
+        for transfer in &mut transfers {
+            // If the whole cluster restarts with an edit, no node runs the old rule, and each brings
+            // its own part of the usage. The end of one node's transfer must not stop the next node.
+            let may_run = own.rules.contains(&transfer.rule) || self.has_silent_peer;
+            if !may_run && !runs(&self.peers, transfer.rule) {
+                transfer.rule = 0;
+            }
+        }
+        transfers
+    }
+}
+
 impl UsageIdSync {
     pub(crate) fn transfer_status(&self) -> TransferStatus {
         let ended = self.ended_transfers.lock().iter().copied().collect();
@@ -72,14 +94,11 @@ impl UsageIdSync {
     /// Opens the `transfers` of an edit, except for those that the cluster has completed without this
     /// node. Call it before any request counts under their targets.
     pub(crate) async fn open_for_edit(&self, transfers: &[UsageTransfer]) {
-        if transfers.is_empty() || self.node.cluster.is_none() {
-            return;
+        if !transfers.is_empty() {
+            let survey = self.survey().await;
+            self.open_everywhere(&survey.transfers_to_open(&self.transfer_status(), transfers))
+                .await;
         }
-        let peers = self.survey().await.peers;
-        let mut transfers = transfers.to_vec();
-        // The source of a completed transfer has counted other requests since then.
-        transfers.retain(|transfer| !has_ended(&peers, transfer));
-        self.open_everywhere(&transfers).await;
     }
 
     /// Opens `transfers` on all nodes.
@@ -128,13 +147,13 @@ impl UsageIdSync {
         if transfers.is_empty() {
             return;
         }
-        // The cluster may have made the edit while this node was down. Its sources have counted
-        // other requests since then.
-        let (own, peers) = (self.transfer_status(), self.survey().await.peers);
-        let is_complete = peers.iter().any(|peer| peer.is_established && peer.rules == own.rules)
-            && !transfers.iter().any(|transfer| runs(&peers, transfer.rule));
+        let (own, survey) = (self.transfer_status(), self.survey().await);
+        // The cluster may have made the edit while this node was down, and have restarted since.
+        let is_complete =
+            survey.peers.iter().any(|peer| peer.is_established && peer.rules == own.rules)
+                && !transfers.iter().any(|transfer| runs(&survey.peers, transfer.rule));
         if !is_complete {
-            self.open_for_edit(transfers).await;
+            self.open_everywhere(&survey.transfers_to_open(&own, transfers)).await;
             self.review_transfers().await;
         }
     }
@@ -148,8 +167,8 @@ impl UsageIdSync {
         let Survey { peers: mut nodes, has_silent_peer, has_incapable_peer } = self.survey().await;
         nodes.push(self.transfer_status());
         let (mut ended, mut missing) = (BTreeSet::new(), Vec::new());
-        for (transfer, since) in open {
-            let is_needed = runs(&nodes, transfer.rule);
+        for (&transfer, &since) in &open {
+            let is_needed = runs(&nodes, transfer.rule) && !is_undone(&nodes, &open, &transfer);
             if has_incapable_peer
                 || has_ended(&nodes, &transfer)
                 || time::now() >= since + MAX_OPEN_TIME
@@ -210,6 +229,18 @@ fn runs(nodes: &[TransferStatus], rule: u64) -> bool {
     nodes.iter().any(|node| node.rules.contains(&rule))
 }
 
+/// Whether all nodes have completed a later transfer in the opposite direction. If an edit is undone
+/// during its rollout, the nodes run the old rule for good.
+fn is_undone(
+    nodes: &[TransferStatus],
+    open: &BTreeMap<UsageTransfer, Instant>,
+    transfer: &UsageTransfer,
+) -> bool {
+    let reverse = |rule| UsageTransfer { from: transfer.to, to: transfer.from, rule };
+    let mut reverses = open.range(reverse(1)..=reverse(u64::MAX));
+    reverses.any(|(reverse, since)| *since > open[transfer] && !runs(nodes, reverse.rule))
+}
+
 /// Whether any node has ended `transfer`, and has not returned to its rule.
 fn has_ended(nodes: &[TransferStatus], transfer: &UsageTransfer) -> bool {
     let digest = transfer_digest(transfer);
@@ -263,5 +294,23 @@ mod tests {
             "an edit after its rollback"
         );
         assert!(!has_ended(&[node(2, &[1]), node(1, &[])], &transfer(1, 9)), "another edit");
+    }
+
+    #[test]
+    fn restart_of_the_whole_cluster_leaves_no_ended_transfer_for_later_nodes() {
+        let node = |rule: u64| TransferStatus {
+            rules: BTreeSet::from([rule]),
+            open: BTreeSet::new(),
+            ended: BTreeSet::new(),
+            is_established: false,
+        };
+        let transfer = UsageTransfer { rule: 1, from: LimitId(7), to: LimitId(8) };
+        for (own, peer, has_silent_peer, expected) in
+            [(2, 2, false, 0), (1, 2, false, 1), (2, 1, false, 1), (2, 2, true, 1)]
+        {
+            let survey = Survey { peers: vec![node(peer)], has_silent_peer, ..Survey::default() };
+            let opened = survey.transfers_to_open(&node(own), &[transfer]);
+            assert_eq!(opened, [UsageTransfer { rule: expected, ..transfer }], "{own} {peer}");
+        }
     }
 }

@@ -1,6 +1,7 @@
 use std::path::Path;
 
 use tidegate_config::Plan;
+use tidegate_limits::LimiterRegistry;
 use tidegate_limits::usage_ids::{Salt, UsageIds};
 use tidegate_limits::usage_layout::CountingLimit;
 
@@ -40,7 +41,7 @@ fn history(rules: &[&str], unix_ms: u64) -> UsageIds {
 }
 
 fn in_use(ids: &UsageIds) -> Vec<LimitId> {
-    ids.lists.iter().filter(|list| !list.is_removed).map(|list| list.id).collect()
+    ids.in_use().iter().map(|list| list.id).collect()
 }
 
 /// For each list of `new`, the position of the list in `old` that has its ID.
@@ -97,9 +98,11 @@ fn limit_continues_from_each_limit_whose_requests_it_takes_over() {
 }
 
 /// The IDs before and after an edit of a rule, which is given as the fields of a YAML flow mapping.
+/// Top-level keys precede it, with a semicolon.
 fn edit_rule(before: &str, after: &str) -> (UsageIds, UsageIds) {
     let follow = |ids: &UsageIds, rule: &str| {
-        let text = format!("rules: [{{ protocol: http, {rule} }}]");
+        let (networks, rule) = rule.split_once(';').unwrap_or(("", rule));
+        let text = format!("{networks}\nrules: [{{ protocol: http, {rule} }}]");
         let parsed = tidegate_config::parse(&text, "lb.yaml", Path::new(""));
         follow_edit(ids, &parsed.unwrap_or_else(|errors| panic!("{errors}")).plan.rules, 0)
     };
@@ -121,6 +124,16 @@ fn unnamed_rule_keeps_its_ids_on_another_port() {
 }
 
 #[test]
+fn rule_with_its_port_in_its_name_is_not_unnamed() {
+    let rule = |name: &str, port: u16| {
+        let limit = "rate_limit: { limit: 5, window: 1d }";
+        format!("name: '{name}:{port}', listen: {port}, backends: ['a:1'], {limit}")
+    };
+    let (old, new) = edit_rule(&rule("shop", 8080), &rule("blog", 8081));
+    assert_eq!(origins(&old, &new), [None]);
+}
+
+#[test]
 fn split_copies_a_short_limit_only_if_an_override_has_a_long_window() {
     for (window, expected) in [("1d", 1), ("30s", 0)] {
         let rest = format!(
@@ -137,29 +150,93 @@ fn split_copies_a_short_limit_only_if_an_override_has_a_long_window() {
 }
 
 #[test]
-fn client_route_gives_usage_to_the_default_route_only_if_it_loses_an_entry() {
+fn client_routes_exchange_usage_only_for_the_addresses_that_move() {
+    // Each condition has the form `[LIST=]ENTRIES`.
     let rule = |clients: &str| {
+        let (networks, clients) = match clients.split_once('=') {
+            Some((name, entries)) => (format!("networks: {{ {name}: [{entries}] }};"), name),
+            None => (String::new(), clients),
+        };
         let rest = "backends: ['a:1'], rate_limit: { limit: 5, window: 1d }";
         format!(
-            "listen: 8080, routes: [{{ match: {{ client: [{clients}] }}, {rest} }}, {{ {rest} }}]"
+            "{networks}listen: 8080, routes: [{{ match: {{ client: [{clients}] }}, {rest} }}, {{ {rest} }}]"
         )
     };
-    let (one, both) = (rule("10.1.0.0/16"), rule("10.1.0.0/16, 10.2.0.0/16"));
-    let (old, new) = edit_rule(&one, &both);
-    assert_eq!(sources(&old, &new), [vec![0, 1], vec![1]]);
-    let (old, new) = edit_rule(&both, &one);
-    assert_eq!(sources(&old, &new), [vec![0], vec![0, 1]]);
-    let (old, new) = edit_rule(&one, &rule("10.0.0.0/8"));
-    assert!(sources(&old, &new)[0].contains(&0));
+    let many = |count: u8| Vec::from_iter((0..count).map(|n| format!("10.{n}.0.1"))).join(", ");
+    let (none, both): (&[usize], &[usize]) = (&[], &[0, 1]);
+    for (smaller, larger, gained) in [
+        ("10.1.0.0/16", "10.1.0.0/16, 10.3.0.0/16", both),
+        ("10.1.0.0/16", "10.0.0.0/8", both),
+        ("office=10.1.0.0/16", "office=10.1.0.0/16, 10.3.0.1", both),
+        (&many(70), &many(71), both),
+        ("10.0.0.0/9, 10.128.0.0/9", "10.0.0.0/8", none),
+        ("office=10.1.0.0/16", "staff=10.1.0.0/16", none),
+        ("office=10.1.0.0/16", "10.1.0.0/16", none),
+    ] {
+        let or_own = |own: usize| if gained.is_empty() { vec![own] } else { gained.to_vec() };
+        let (old, new) = edit_rule(&rule(smaller), &rule(larger));
+        assert_eq!(sources(&old, &new), [or_own(0), vec![1]], "to {larger}");
+        let (old, new) = edit_rule(&rule(larger), &rule(smaller));
+        assert_eq!(sources(&old, &new), [vec![0], or_own(1)], "to {smaller}");
+    }
+}
+
+/// The IDs as 0.8.0 saves them.
+fn without_layout(ids: &UsageIds) -> UsageIds {
+    UsageIds { layout: Default::default(), ..ids.clone() }
 }
 
 #[test]
 fn state_of_the_previous_release_follows_a_rename_without_a_layout() {
-    let old = UsageIds { layout: Default::default(), ..history(&["w@0.0.0.0 a=5 b=9"], 0) };
-    for edited in ["v@0.0.0.0 b=7 a=7", "w@0.0.0.0 GET:b=9 GET:a=5"] {
+    let old = without_layout(&history(&["w@0.0.0.0 a=5 b=5 c=9"], 0));
+    for (edited, expected) in [
+        ("v@0.0.0.0 c=9 b=7 a=5", [Some(2), Some(1), Some(0)]),
+        ("v@10.0.0.1 b=5 a=5 c=9", [Some(1), Some(0), Some(2)]),
+        ("w@0.0.0.0 GET:b=5 GET:a=5 c=9", [Some(1), Some(0), Some(2)]),
+        ("w@0.0.0.0 x=5 GET:a=5 c=9", [Some(1), Some(0), Some(2)]),
+        ("w@0.0.0.0 z=9 x=5 y=5", [Some(2), Some(0), Some(1)]),
+        ("w@0.0.0.0 a=5 b=5 z=8", [Some(0), Some(1), None]),
+        ("w@0.0.0.0 a=5 b=5 z=9>other", [Some(0), Some(1), None]),
+        ("w@0.0.0.0 a=5 b=5 GET:c=8>other", [Some(0), Some(1), Some(2)]),
+        ("w@0.0.0.0 a=5 y=7 z=8", [Some(0), None, None]),
+    ] {
         let new = follow_edit(&old, &plan(edited).rules, 0);
-        assert_eq!(origins(&old, &new), [Some(1), Some(0)], "{edited}");
+        assert_eq!(origins(&old, &new), expected, "{edited}");
     }
+}
+
+#[test]
+fn state_of_the_previous_release_follows_a_split_and_a_merge() {
+    for (first, edited, expected) in [
+        ("a=5 b=5", "GET:a=5 a=5 b=5", &[&[0][..], &[0], &[1]][..]),
+        ("a=5 b=5", "GET:a=5 PUT:a=5 b=5", &[&[0], &[0], &[1]]),
+        ("GET:a=5 PUT:a=5 b=5", "a=5 b=5", &[&[0, 1], &[2]]),
+        ("a=5 b=5", "a=5 b=5 c=5", &[&[0], &[1], &[]]),
+        ("p~a=5 q~b=5", "p~c=5 q~d=5", &[&[0], &[1]]),
+    ] {
+        let [first, edited] = [first, edited].map(|routes| format!("w@0.0.0.0 {routes}"));
+        let old = history(&[&first], 0);
+        let new = follow_edit(&without_layout(&old), &plan(&edited).rules, 0);
+        assert_eq!(sources(&old, &new), expected, "{edited}");
+    }
+}
+
+#[test]
+fn last_good_configuration_describes_usage_without_a_layout() {
+    let (first, edited) = ("w@0.0.0.0 GET:a=5 a=5 b=5", plan("v@0.0.0.0 a=5 b=5 c=5"));
+    let old = history(&[first], 0);
+    let saved = || PreviousUsage::Known(without_layout(&old));
+    let start = |previous, last_good: &str| {
+        let limiters = LimiterRegistry::new();
+        inherit(&edited, Some(previous), || Some(plan(last_good)), &limiters);
+        limiters.usage_ids().unwrap()
+    };
+    let from_0_7 = PreviousUsage::Derived { is_clustered: false, is_plaintext: false };
+    for previous in [saved(), from_0_7] {
+        let new = follow_edit(&start(previous, first), &edited.rules, 0);
+        assert_eq!(sources(&old, &new), [vec![0, 1], vec![2], vec![]]);
+    }
+    assert!(start(saved(), "w@0.0.0.0 a=5 b=5").layout.is_empty(), "an outdated copy");
 }
 
 #[test]

@@ -5,50 +5,36 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use tidegate_base::common::LimitId;
-use tidegate_limits::usage_ids::{ListId, UsageIds};
-use tidegate_limits::usage_layout::{CountingLimit, FormerRule, RuleLayout, UsageTransfer};
+use tidegate_limits::usage_ids::UsageIds;
+use tidegate_limits::usage_layout::{CountingLimit, FormerRule, UsageTransfer};
 
 use super::ListIds;
-use super::comparison::Comparison;
+use super::comparison::MovedRequests;
 use super::former_rules::{self, LimitsByRoute};
 use super::layout::rule_digest;
 
-/// The usage of a limit that refills within this time is not worth a copy.
-const MAX_SHORT_PERIOD_SECS: u64 = 60;
-
-/// The effect of an edit on usage, beyond the IDs that lists keep.
-pub(super) struct UsageChange {
-    pub(super) transfers: BTreeSet<UsageTransfer>,
-    /// The former rules after the edit.
-    pub(super) former: Vec<Arc<FormerRule>>,
-}
-
-/// Applies the rule to the `comparison` of the rules of `old` with the rules that have `new_lists`.
+/// Applies the rule to the `moves` from `old` to `new`, whose lists have their final IDs. Returns the
+/// transfers, and the former rules after the edit.
 pub(super) fn follow_requests(
-    comparison: &Comparison<'_>,
-    old: &UsageIds,
-    new_lists: &[ListId],
+    (old, new): (&UsageIds, &UsageIds),
+    moves: &[MovedRequests],
     unix_ms: u64,
-) -> UsageChange {
-    let (old_ids, new_ids) = (ListIds::of(&old.lists), ListIds::of(new_lists));
-    let is_same_list = |before: &CountingLimit, after: &CountingLimit| {
-        old_ids.get(before.list) == new_ids.get(after.list)
+) -> (BTreeSet<UsageTransfer>, Vec<Arc<FormerRule>>) {
+    let (old_ids, new_ids) = (ListIds::of(&old.lists), ListIds::of(&new.lists));
+    let is_same_list =
+        |old: &CountingLimit, new: &CountingLimit| old_ids.get(old.list) == new_ids.get(new.list);
+    let is_same = |old: &CountingLimit, new: &CountingLimit| {
+        is_same_list(old, new) && old.counter() == new.counter()
     };
-    let is_same = |before: &CountingLimit, after: &CountingLimit| {
-        is_same_list(before, after) && before.counter() == after.counter()
-    };
-    let (mut pairs, mut dropped, mut unsourced) = (
-        BTreeSet::new(),
-        BTreeMap::<usize, LimitsByRoute>::new(),
-        BTreeMap::<usize, LimitsByRoute>::new(),
-    );
-    for moved in &comparison.moves {
-        let [before, after] = comparison.limits(moved);
-        let lost =
-            before.iter().filter(|old| is_long(old) && !after.iter().any(|new| is_same(old, new)));
-        let gained =
-            after.iter().filter(|new| is_long(new) && !before.iter().any(|old| is_same(old, new)));
-        for new in gained {
+    let [mut dropped, mut unsourced] = [(); 2].map(|()| BTreeMap::<usize, LimitsByRoute>::new());
+    // Each pair has a source, a target, and the index of the old rule in which the source counts.
+    let mut pairs = displaced_namesakes(old, new);
+    for moved in moves {
+        let [before, after] = moved.limits(old, new);
+        let lost = before.iter().filter(|old| !after.iter().any(|new| is_same(old, new)));
+        let lost = lost.filter(|old| old.is_long());
+        let gained = after.iter().filter(|new| !before.iter().any(|old| is_same(old, new)));
+        for new in gained.filter(|new| new.is_long()) {
             let mut sources = lost.clone().filter(|old| old.counter() == new.counter()).peekable();
             if let (None, Some((rule, route))) = (sources.peek(), moved.to) {
                 unsourced.entry(rule).or_default().entry(route).or_default().insert(new.id);
@@ -67,62 +53,44 @@ pub(super) fn follow_requests(
     }
     let mut former = old.layout.former.clone();
     former.retain(|former| unix_ms < former.expires_ms);
-    let mut without_rule = displaced_namesakes(comparison, &old.lists, new_lists);
     for (rule, limits) in &unsourced {
-        without_rule.extend(former_rules::sources(&former, &comparison.new[*rule], limits));
+        let sources = former_rules::sources(&former, &new.layout.rules[*rule], limits);
+        pairs.extend(sources.into_iter().map(|(from, to)| (from, to, None)));
     }
-    pairs.extend(without_rule.into_iter().map(|(from, to)| (from, to, None)));
     for (rule, limits) in &dropped {
-        former_rules::remember(&mut former, &comparison.old[*rule], limits, unix_ms);
+        former_rules::remember(&mut former, &old.layout.rules[*rule], limits, unix_ms);
     }
-    UsageChange { transfers: with_digests(comparison, pairs), former }
-}
-
-fn is_long(limit: &CountingLimit) -> bool {
-    limit.max_period_secs > MAX_SHORT_PERIOD_SECS
+    pairs.retain(|(from, to, _)| from != to);
+    // Digests are expensive, and most edits have no transfer.
+    let digests = if pairs.is_empty() { Vec::new() } else { replaced_digests(old, new) };
+    let transfers = pairs.into_iter().map(|(from, to, rule)| UsageTransfer {
+        from,
+        to,
+        rule: rule.map_or(0, |rule| digests[rule]),
+    });
+    (transfers.collect(), former)
 }
 
 /// Pairs the limits of a list with those of its namesake, if another list has taken the namesake's
 /// ID along with its requests. For example, `api` moves to `/v2`, and the new `legacy` serves `/v1`.
-fn displaced_namesakes(
-    comparison: &Comparison<'_>,
-    old_lists: &[ListId],
-    new_lists: &[ListId],
-) -> Vec<(LimitId, LimitId)> {
-    let places: HashSet<_> = old_lists.iter().map(|list| (list.id, list.traits.clients)).collect();
-    let old_ids = ListIds::of(old_lists);
-    let displaced = new_lists.iter().filter(|list| {
+fn displaced_namesakes(old: &UsageIds, new: &UsageIds) -> Vec<(LimitId, LimitId, Option<usize>)> {
+    let places: HashSet<_> = old.lists.iter().map(|list| (list.id, list.traits.clients)).collect();
+    let old_ids = ListIds::of(&old.lists);
+    let displaced = new.in_use().iter().filter(|list| {
         list.id != old_ids.get(list.configured) && !places.contains(&(list.id, list.traits.clients))
     });
     let displaced: HashSet<LimitId> = displaced.map(|list| list.configured).collect();
-    let limits = |rules: &[RuleLayout]| -> HashMap<_, _> {
-        let limits = rules.iter().flat_map(|rule| &rule.limits);
-        let limits = limits.filter(|limit| is_long(limit) && displaced.contains(&limit.list));
-        limits.map(|limit| ((limit.list, limit.counter()), limit.id)).collect()
-    };
-    let (before, after) = (limits(comparison.old), limits(comparison.new));
-    after.iter().filter_map(|(name, to)| Some((*before.get(name)?, *to))).collect()
+    let [before, after] = [old, new].map(|ids| -> HashMap<_, _> {
+        let limits = ids.layout.limits().filter(|limit| displaced.contains(&limit.list));
+        limits.filter(|limit| limit.is_long()).map(|it| ((it.list, it.counter()), it.id)).collect()
+    });
+    after.iter().filter_map(|(name, to)| Some((*before.get(name)?, *to, None))).collect()
 }
 
-/// Each of the `pairs` has a source, a target, and the index of the source's rule if that still runs
-/// on the nodes without the edit.
-fn with_digests(
-    comparison: &Comparison<'_>,
-    mut pairs: BTreeSet<(LimitId, LimitId, Option<usize>)>,
-) -> BTreeSet<UsageTransfer> {
-    pairs.retain(|(from, to, _)| from != to);
-    if pairs.is_empty() {
-        return BTreeSet::new();
-    }
-    let running: HashSet<u64> = comparison.new.iter().map(rule_digest).collect();
-    // A digest that the edit keeps would never show that all nodes have the edit.
-    let digests = comparison.old.iter().map(rule_digest);
-    let digests =
-        Vec::from_iter(digests.map(|digest| if running.contains(&digest) { 0 } else { digest }));
-    let transfer = |(from, to, rule): (LimitId, LimitId, Option<usize>)| UsageTransfer {
-        from,
-        to,
-        rule: rule.map_or(0, |rule| digests[rule]),
-    };
-    pairs.into_iter().map(transfer).collect()
+/// The digest of each `old` rule. A digest that the edit keeps would never show that all nodes have
+/// the edit, so it becomes 0.
+fn replaced_digests(old: &UsageIds, new: &UsageIds) -> Vec<u64> {
+    let running: HashSet<u64> = new.layout.rules.iter().map(rule_digest).collect();
+    let digests = old.layout.rules.iter().map(rule_digest);
+    digests.map(|digest| if running.contains(&digest) { 0 } else { digest }).collect()
 }

@@ -34,9 +34,9 @@ pub(crate) struct LimitSummary {
     pub(super) label: Option<String>,
     /// The ID and the limits of each rule, route and shared limit.
     pub(super) lists: Vec<(LimitId, Vec<CountedLimit>)>,
-    /// The limits that continue from the usage of a limit with another ID.
+    /// The limits that continue from the usage of each limit with another ID.
     #[serde(skip)]
-    pub(super) heirs: BTreeSet<LimitId>,
+    pub(super) heirs: BTreeMap<LimitId, BTreeSet<LimitId>>,
 }
 
 /// How one limit counts.
@@ -80,7 +80,10 @@ pub(super) struct UserSource {
 
 impl LimitSummary {
     pub(crate) fn new(rules: &RuleSet, cluster: Option<&ClusterPlan>, ids: &UsageIds) -> Self {
-        let heirs = ids.transfers.iter().map(|transfer| transfer.to).collect();
+        let mut heirs = BTreeMap::<_, BTreeSet<_>>::new();
+        for transfer in ids.transfers.iter() {
+            heirs.entry(transfer.from).or_default().insert(transfer.to);
+        }
         let (label, ids) = (cluster.map(|cluster| cluster.label.clone()), &ListIds::of(&ids.lists));
         let cluster = cluster.map(|cluster| {
             let salt = cluster.keys.as_ref().and_then(|keys| keys.keyring.client_salt());

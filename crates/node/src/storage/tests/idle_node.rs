@@ -48,7 +48,12 @@ impl IdleNode {
             plan = with_revision(fixture, &plan, &payload);
         }
         let node = IdleNode::new(plan);
-        usage_ids::inherit(&node.plan, PreviousUsage::read(&node.plan), &node.deps.limiters);
+        usage_ids::inherit(
+            &node.plan,
+            PreviousUsage::read(&node.plan),
+            || None,
+            &node.deps.limiters,
+        );
         if node.plan.cluster.is_some() || NODE_STATE.path(&fixture.state_dir()).exists() {
             let saved = StateDir::open(&fixture.state_dir()).unwrap().read().unwrap();
             node.overrides.merge(time::now(), &saved.overrides);

@@ -124,6 +124,18 @@ async fn quotas_stay_exact_while_new_nodes_bring_a_split_and_a_merge() {
     .await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn limits_count_separately_once_an_unfinished_rollout_is_undone() {
+    let before = &[("orders", "[/orders, /moved]"), ("search", "/search")];
+    let after = &[("orders", "/orders"), ("search", "[/search, /moved]")];
+    let nodes = start_three_nodes(&rule(before)).await;
+    reload(&nodes[0], before, after).await;
+    reload(&nodes[0], after, before).await;
+    for path in PATHS {
+        assert_eq!(admitted(&nodes, path, "basic", QUOTA + 1).await, QUOTA, "{path}");
+    }
+}
+
 async fn join(seed: Ipv4Addr, routes: &[(&str, &str)]) -> TestNode {
     let host = unique_host();
     TestNode::start(host, &(web_rule(host, &rule(routes)) + &cluster_section(host, seed))).await

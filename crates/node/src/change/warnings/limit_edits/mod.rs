@@ -1,11 +1,12 @@
 //! Warns about edits that restart or may lose rate limit counts, or that make overrides stop
 //! matching. `apply`, `reload` and `upgrade` all use [`limit_warnings`].
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use humantime::format_duration;
 use tidegate_limits::limiter::calendar::{CALENDAR_MONTH, max_length};
+use tidegate_limits::limiter::reload::transfers::max_keys_per_copy;
 use tidegate_limits::request_limits::find_counterparts;
 
 use super::limit_summary::{CountedLimit, LimitSummary, UserSource};
@@ -49,6 +50,8 @@ pub(crate) fn limit_warnings(
     if pairs.iter().any(|(old, ..)| old.max_window_ms >= MIN_WINDOW_MS) {
         warnings.extend(cluster_warning);
     }
+    let old_limits = old.lists.iter().flat_map(|(_, limits)| limits);
+    warnings.extend(old_limits.filter_map(|limit| partial_copies(limit, new)));
     for (old, new, succession) in pairs {
         let mut effects = Vec::new();
         if old.max_window_ms >= MIN_WINDOW_MS {
@@ -83,6 +86,7 @@ fn pair_limits<'a>(
     let mut unpaired: HashMap<_, _> =
         old.lists.iter().map(|(id, limits)| (*id, Vec::from_iter(limits))).collect();
     let (mut pairs, mut added) = (Vec::new(), Vec::new());
+    let heirs: HashSet<_> = new.heirs.values().flatten().collect();
     for (id, limits) in &new.lists {
         let previous = unpaired.entry(*id).or_default();
         let identities: Vec<_> = limits.iter().map(|limit| limit.identity).collect();
@@ -93,7 +97,7 @@ fn pair_limits<'a>(
         for (limit, counterpart) in limits.iter().zip(counterparts) {
             match counterpart {
                 Some(old) => pairs.push((old, limit, Succession::Continued)),
-                None if new.heirs.contains(&limit.identity.id()) => {}
+                None if heirs.contains(&limit.identity.id()) => {}
                 None if previous.is_empty() => added.push(limit),
                 None => pairs.push((previous.remove(0), limit, Succession::Rekeyed)),
             }
@@ -112,6 +116,19 @@ fn pair_limits<'a>(
         }
     }
     pairs
+}
+
+/// Warns if so many limits continue from `old` that they would not get all keys of a full table.
+fn partial_copies(old: &CountedLimit, new: &LimitSummary) -> Option<String> {
+    let (copies, keys) = (new.heirs.get(&old.identity.id())?.len(), old.max_keys as usize);
+    let max = max_keys_per_copy(keys, copies);
+    (max < keys).then(|| {
+        format!(
+            "{WARNING_PREFIX}`{}`: usage counts may be lost, because {copies} limits continue from \
+             it, and each gets at most the {max} clients with the largest usage; split it in several edits",
+            old.name
+        )
+    })
 }
 
 fn cluster_warning(

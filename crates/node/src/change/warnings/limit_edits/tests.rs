@@ -106,6 +106,18 @@ fn some_edits_warn_in_one_direction() {
 }
 
 #[test]
+fn split_warns_only_if_its_parts_cannot_get_all_clients() {
+    let split = |parts: usize| {
+        let rest = "respond: 200, rate_limit: { limit: 5, window: 1d }";
+        let routes = (0..parts).map(|part| format!("{{ match: {{ path: /{part} }}, {rest} }}, "));
+        let routes = String::from_iter(routes);
+        format!("rules: [{{ listen: 8080, protocol: http, routes: [{routes}{{ {rest} }}] }}]")
+    };
+    assert_warnings(&split(0), &split(64), Activation::Reload, &[]);
+    assert_warnings(&split(0), &split(65), Activation::Reload, &["65 limits continue from it"]);
+}
+
+#[test]
 fn leaving_a_cluster_or_replacing_a_list_warns() {
     let base = format!("cluster: {{}}{BASE}");
     assert_warnings(&base, BASE, Activation::Reload, &["removing `cluster`"]);
