@@ -7,6 +7,8 @@ two backends, so a drain affects every site.
 
 check    `tidegate check`, and `nginx -t` with the equivalent sites.
 cluster  Three nodes start from their directories. Reloads and applies change one site's limit.
+quotas   A node reloads sites that have only a monthly quota each. The case runs only if a second
+         binary is given, and compares the CPU time of both.
 
 A result is the CPU time of the command and of all nodes, without their idle load. It is the median
 of the rounds, apart from the single start. The elapsed time follows in parentheses.
@@ -34,6 +36,7 @@ HIDDEN_FILES, STATIC_FILES = r"/\.(git|env|ht)", r"\.(png|jpe?g|css|js)$"
 # Ten times the sites may cost twelve times as much.
 GROWTH_MARGIN = 1.2
 MAX_NGINX_RATIO = 10
+MAX_BASELINE_RATIO = 1.2
 # Subtracting the idle load makes shorter CPU times meaningless.
 MIN_CPU_SECONDS = 0.005
 # The file watcher and gossip finish the work of one round within this time.
@@ -300,6 +303,61 @@ def measure_cluster(bench: Bench) -> Iterator[Row]:
         yield growth_row(bench, name, small[name], large[name])
 
 
+def quota_route(index: int, limit: int = 1000, path: str = "/") -> str:
+    return (
+        f"      - {{ match: {{ host: s{index}.test, path_prefix: {path} }}, upstream: app, "
+        f'rate_limit: {{ key: "header:X-Api-Key", limit: {limit}, window: 30d }} }}\n'
+    )
+
+
+def quota_rules(routes: list[str]) -> str:
+    return (
+        'upstreams: [{ name: app, backends: ["127.0.0.1:9"], health_check: { type: none } }]\n'
+        'rules:\n  - name: web\n    listen: "127.0.0.1:0"\n    protocol: http\n    routes:\n'
+    ) + "".join(routes)
+
+
+def reload_edit(node: Node, file: Path, rules: str) -> None:
+    """Replaces the file, and waits until the file watcher has reloaded it."""
+    count = count_reloads(file)
+    write_config(file, node.admin_port, rules)
+    node.wait_until(partial(has_reloaded, file, count))
+
+
+def measure_quotas(bench: Bench) -> Iterator[Row]:
+    if bench.baseline is None:
+        return
+    count = bench.sizes[-1]
+    routes = [quota_route(index) for index in range(count)]
+    nodes = {
+        bench.directory / f"{name}.yaml": replace(bench, binary=binary).start_node(
+            name, quota_rules(routes)
+        )
+        for name, binary in [("new", bench.binary), ("baseline", bench.baseline)]
+    }
+    # Each edit returns the new routes for a round.
+    edits: dict[str, Callable[[int], list[str]]] = {
+        "changes a quota": lambda index: [quota_route(0, limit=2000 + index), *routes[1:]],
+        "adds a site": lambda index: [*routes, quota_route(count + index)],
+        "splits a site": lambda index: [*routes, quota_route(index, path="/api")],
+    }
+    for name, edit in edits.items():
+        rounds: dict[Path, list[Usage]] = {file: [] for file in nodes}
+        for index in range(bench.rounds):
+            routes = edit(index)
+            for file, node in nodes.items():
+                reload = partial(reload_edit, node, file, quota_rules(routes))
+                rounds[file].append(node.measure(reload))
+        ours, baseline = map(median, rounds.values())
+        ratio = ours.cpu / baseline.cpu
+        yield Row(
+            f"A reload that {name}, {count:,} sites",
+            f"{ratio:.2f}×: {describe(ours)} / {describe(baseline)}",
+            f"At most {MAX_BASELINE_RATIO}×",
+            ratio > MAX_BASELINE_RATIO,
+        )
+
+
 if __name__ == "__main__":
-    cases = {"check": measure_check, "cluster": measure_cluster}
-    main(__doc__, cases, rounds=3, accepts_check=True, sizes=(100, 1000))
+    cases = {"check": measure_check, "cluster": measure_cluster, "quotas": measure_quotas}
+    main(__doc__, cases, rounds=3, accepts_check=True, sizes=(100, 1000), accepts_baseline=True)

@@ -39,6 +39,7 @@ class Bench:
     directory: Path
     stack: contextlib.ExitStack
     sizes: tuple[int, ...] = ()
+    baseline: Path | None = None
 
     def write(self, name: str, text: str) -> Path:
         file = self.directory / name
@@ -184,11 +185,15 @@ def main(
     rounds: int = 7,
     accepts_check: bool = False,
     sizes: tuple[int, ...] = (),
+    accepts_baseline: bool = False,
 ) -> None:
     parser = argparse.ArgumentParser(
         description=description, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("binary", type=Path, help="the tidegate binary to measure")
+    parser.set_defaults(baseline=None)
+    if accepts_baseline:
+        parser.add_argument("baseline", type=Path, nargs="?", help="a binary to compare it with")
     parser.add_argument("--cases", "--only", nargs="+", choices=list(cases), default=list(cases))
     parser.add_argument("--rounds", type=int, default=rounds, help="the rounds of a CPU comparison")
     parser.add_argument("--seconds", type=int, default=1, help="the load per proxy and round")
@@ -203,12 +208,15 @@ def main(
         sizes = tuple(arguments.sizes)
     prepare_process()
     binary = arguments.binary.resolve()
+    baseline = arguments.baseline.resolve() if arguments.baseline else None
     print("| Measurement | Result | Target |\n| --- | ---: | --- |", flush=True)
     missed = []
     # A case may depend on running last, so the command line does not set the order.
     for name in sorted(arguments.cases, key=list(cases).index):
         with tempfile.TemporaryDirectory() as directory, contextlib.ExitStack() as stack:
-            bench = Bench(binary, arguments.rounds, arguments.seconds, Path(directory), stack, sizes)
+            bench = Bench(
+                binary, arguments.rounds, arguments.seconds, Path(directory), stack, sizes, baseline
+            )
             for row in cases[name](bench):
                 print(f"| {row.name} | {row.result} | {row.target} |", flush=True)
                 if row.misses_target:
