@@ -12,3 +12,6 @@ scrape_configs:
     #dns_sd_configs: [{ names: [tidegate-headless.default.svc.cluster.local], type: A, port: 9900 }]
     # A copy of `admin.read_token_file`, which must contain the same token on all nodes.
     authorization: { credentials_file: /etc/prometheus/tidegate.token }
+    # To encrypt the scrapes, set `admin.tls` on all nodes. Add `ca_file` for a private CA.
+    #scheme: https
+    #tls_config: { server_name: lb.example.com }

@@ -3,6 +3,8 @@
 
 mod credential;
 mod privileged;
+#[cfg(test)]
+mod role_tests;
 mod roles;
 mod route;
 #[cfg(test)]
@@ -12,7 +14,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use http_body_util::{BodyExt, StreamBody};
-use hyper::header::{ALLOW, HeaderValue, SET_COOKIE};
+use hyper::header::{ALLOW, AUTHORIZATION, HeaderValue, SET_COOKIE};
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, Method, StatusCode};
 use serde_json::json;
@@ -85,7 +87,7 @@ pub fn authorize(
 ) -> Result<AuthorizedRequest, Box<HttpResponse>> {
     let route = Route::find(head.uri.path(), &head.method);
     let now = time::unix_ms() / 1000;
-    if conn.must_use_tls() && !route.is_some_and(Route::is_public) {
+    if conn.must_use_tls() && !allows_plaintext(route, head, guard) {
         return Err(Box::new(rejection_response(Rejection::TlsRequired)));
     }
     // Authenticate before routing, so that clients without the token cannot discover paths.
@@ -156,6 +158,19 @@ pub fn authorize(
         session,
         token_socket: guard.token_socket.clone(),
     })
+}
+
+/// Whether another host may send the request without TLS although the listener has a certificate.
+///
+/// A scrape with a read-only token may, so that a certificate does not stop the monitoring. This
+/// reveals nothing, because anyone who can read the response has already seen the token. A wrong
+/// token proceeds to its 401, which is counted and logged.
+fn allows_plaintext(route: Option<Route>, head: &Parts, guard: &Guard) -> bool {
+    if route != Some(Route::Metrics) {
+        return route.is_some_and(Route::is_public);
+    }
+    head.headers.contains_key(AUTHORIZATION)
+        && (guard.role == TokenRole::Read || guard.authenticate(&head.headers).is_err())
 }
 
 /// Handles an authorized request. `body` is empty for routes without one. HEAD is handled like GET,

@@ -57,7 +57,7 @@ impl LimitKeys {
                 else {
                     continue;
                 };
-                let claim = settings.claim.as_deref();
+                let claim = key_claim(limit);
                 for &(source, prefix) in &sources {
                     let Some(value) = name.strip_prefix(prefix) else { continue };
                     let search = match source {
@@ -117,7 +117,7 @@ fn bucket_of(key: &ApiKey, used: &StoreLimit<'_>) -> Option<NamedBucket> {
     if !settings.per_user {
         return None;
     }
-    let counted = settings.claim.as_deref().map_or(Some(&*key.user), |name| claim(key, name))?;
+    let counted = key_claim(limit).map_or(Some(&*key.user), |name| claim(key, name))?;
     let mut plan = None;
     if let Some(plans) = &settings.plans
         && let PlanSource::Claim(name) = &plans.source
@@ -135,6 +135,11 @@ fn bucket_of(key: &ApiKey, used: &StoreLimit<'_>) -> Option<NamedBucket> {
         return None;
     }
     Some(NamedBucket::new(&rule.plan.rates, limit.name(), limit.limiter(), bucket))
+}
+
+/// The name of the claim by which `limit` counts requests, if it does not count them by user.
+fn key_claim(limit: &RequestLimit) -> Option<&str> {
+    limit.plan().claim.as_deref()?.strip_prefix("claim:")
 }
 
 fn claim<'a>(key: &'a ApiKey, name: &str) -> Option<&'a str> {
