@@ -1,5 +1,6 @@
 //! Three nodes under client load while a node is killed or frozen, or a backend stops.
 
+mod denials;
 mod gossip;
 mod late_network;
 mod limits;

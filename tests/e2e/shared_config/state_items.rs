@@ -221,12 +221,11 @@ fn assert_declared_and_private(node: &Member) {
 }
 
 /// The items that a running member of a cluster keeps on its disk. Only a standalone node has
-/// `SESSION_SECRET`, which the tests of `sessions` cover.
+/// `SESSION_SECRET`, which the tests of `sessions` cover. Only the example collection of the unit
+/// tests has a file in `COLLECTIONS`.
 fn lasting_items() -> impl Iterator<Item = &'static Item> {
-    let without_shared_rules = [registry::SESSION_SECRET, registry::LISTS];
-    ITEMS
-        .iter()
-        .filter(move |item| item.repair != Repair::Never && !without_shared_rules.contains(item))
+    let absent = [registry::SESSION_SECRET, registry::LISTS, registry::COLLECTIONS];
+    ITEMS.iter().filter(move |item| item.repair != Repair::Never && !absent.contains(item))
 }
 
 #[track_caller]

@@ -7,3 +7,4 @@ mod log_targets;
 mod reasons;
 mod restricted_calls;
 mod source;
+mod topics;

@@ -4,6 +4,8 @@
 mod assemble;
 mod boot;
 mod run_loop;
+#[cfg(test)]
+mod tests;
 mod wiring;
 
 use std::path::Path;

@@ -1,12 +1,13 @@
 //! Each refresh token is used once, and a sign-out holds on every node.
 
+use std::net::TcpStream;
 use std::process::Command;
 use std::thread;
 
 use tidegate_test_support::oidc::Browser;
 
-use super::{Site, URL, pid};
-use crate::harness::{acquire_permit, signal};
+use super::{Site, TIMEOUT, URL, pid};
+use crate::harness::{acquire_permit, signal, wait_until};
 use crate::upgrade::stop_together;
 
 /// Signs out with a copy of `browser`, which keeps its cookie.
@@ -84,8 +85,9 @@ fn node_that_was_away_learns_of_refreshes_and_sign_outs() {
     site.wait_for_refresh(&late, 1);
     sign_out(&signed_out);
     site.nodes[2].spawn(Command::new);
+    wait_until("the listener is bound", TIMEOUT, || TcpStream::connect(site.web[2]).ok());
+    assert_eq!(site.fetch(&signed_out, 2).0, 401);
     site.wait_ready();
     site.wait_for_refresh(&late, 2);
-    site.wait_for_rejection(&signed_out, 2);
     site.assert_refreshes(2);
 }

@@ -115,6 +115,7 @@ impl Features {
             attendance.clone(),
             stores.credentials.clone(),
             serving.readiness.gate.clone(),
+            core.old_processes.clone(),
         ));
         let session_secret =
             StandaloneSecret::new(core.node.clone(), core.rule_deps.sessions.clone());

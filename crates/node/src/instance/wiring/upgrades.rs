@@ -61,6 +61,7 @@ impl Upgrades {
             flows: flows.clone(),
         });
         let retired_deps = Arc::new(RetiredDeps {
+            credentials: stores.credentials.clone(),
             config: core.node.config.clone(),
             overrides: core.overrides.clone(),
             workers: core.workers.clone(),

@@ -75,6 +75,8 @@ pub(super) enum Request {
     KeyMarks(EncodedRecords),
     /// In both directions: add these records to the collection with this name. The reply is empty.
     Records(String, EncodedRecords),
+    /// To an old process: read the new entries of the credential store. The reply is empty.
+    LoadCredentials,
     /// To an old process: use these fetched keys, unless it has newer ones. The reply is empty.
     JwtKeys(Vec<SavedKeySet>),
     /// To an old process: use these changed services instead of watching the discovery APIs. The

@@ -26,6 +26,7 @@ use crate::change::snapshots::SnapshotPublisher;
 use crate::lifecycle::drain::close_remaining_connections;
 use crate::overrides::bans::BanEnforcer;
 use crate::replicated::Collections;
+use crate::services::credentials::CredentialStore;
 use crate::services::jwt_keys::JwtKeys;
 use crate::services::span_export::SpanExport;
 use crate::state::ActiveConfig;
@@ -48,6 +49,7 @@ pub(crate) struct RetiredDeps {
     pub(crate) delegate: Arc<TokenDelegate>,
     pub(crate) jwt_keys: Arc<JwtKeys>,
     pub(crate) collections: Arc<Collections>,
+    pub(crate) credentials: Arc<CredentialStore>,
     pub(crate) discovery: Arc<Watches>,
     pub(crate) tails: Arc<Tails>,
     pub(crate) spans: Arc<SpanExport>,
@@ -210,6 +212,9 @@ impl Retired {
             }
             Request::Records(name, records) => {
                 tokio::spawn(responder.send(deps.collections.receive(&name, &records).map(drop)));
+            }
+            Request::LoadCredentials => {
+                tokio::spawn(async move { responder.send(deps.credentials.load().await).await });
             }
             Request::JwtKeys(sets) => {
                 deps.jwt_keys.import(&sets);

@@ -32,6 +32,14 @@ impl OldProcesses {
         let _ = timeout(CONFIRM_TIMEOUT, join_all(reports)).await;
     }
 
+    /// Waits until all old processes have read the saved changes of the credential store.
+    pub(crate) async fn update_credentials(&self) {
+        let calls = self.list().into_iter().map(|process| async move {
+            let _ = process.link.call::<()>(&Request::LoadCredentials).await;
+        });
+        let _ = timeout(CONFIRM_TIMEOUT, join_all(calls)).await;
+    }
+
     /// Sends the node's new rules to all old processes, and waits until they apply them.
     pub(crate) async fn update_rules(&self) {
         self.rules_version.send_modify(|version| *version += 1);

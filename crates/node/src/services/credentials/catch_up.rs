@@ -8,7 +8,6 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use rand::seq::SliceRandom as _;
 use tidegate_base::common::time;
 use tidegate_cluster::MemberView;
-use tidegate_credentials::Replica;
 use tokio::time::{sleep, timeout};
 
 use super::LOG_TARGET;
@@ -119,7 +118,7 @@ pub(super) async fn follow_file(weak: Weak<CredentialService>) {
         drop(service);
         // The next round tries again, and a failure to save appears in the status.
         if is_old {
-            let _ = store.with_file(DISK_TIMEOUT, Replica::load).await;
+            let _ = store.load().await;
             saved_count = None;
         } else if is_due {
             let saving =

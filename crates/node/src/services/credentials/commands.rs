@@ -128,6 +128,7 @@ impl CredentialService {
         let disk_timeout = if responding.len() < min_copies { PUSH_TIMEOUT } else { DISK_TIMEOUT };
         // The pushes start first, so that all nodes wait for their disks at the same time.
         let (pushes, saved) = join(pushes, self.store.with_file(disk_timeout, Replica::save)).await;
+        self.old_processes.update_credentials().await;
         let mut copies = succeeded(&responding, pushes, &mut missing).len();
         match saved {
             Ok(()) => copies += 1,

@@ -15,6 +15,7 @@ use tokio::sync::Notify;
 use super::peers::Peer;
 use super::store::CredentialStore;
 use super::transfer_error::TransferError;
+use crate::lifecycle::upgrade::OldProcesses;
 use crate::peers::fanout;
 use crate::services::attendance::Attendance;
 use crate::services::readiness::JoinGate;
@@ -33,6 +34,7 @@ pub(crate) struct CredentialService {
     /// Wakes the task that follows the peers.
     pub(super) wake: Arc<Notify>,
     pub(super) join_gate: Arc<JoinGate>,
+    pub(super) old_processes: Arc<OldProcesses>,
     attendance: Arc<Attendance>,
     peers: Mutex<HashMap<Actor, Arc<Peer>>>,
 }
@@ -43,6 +45,7 @@ impl CredentialService {
         attendance: Arc<Attendance>,
         store: Arc<CredentialStore>,
         join_gate: Arc<JoinGate>,
+        old_processes: Arc<OldProcesses>,
     ) -> Self {
         let (is_needed, wake, peers) = Default::default();
         let service = CredentialService {
@@ -53,6 +56,7 @@ impl CredentialService {
             is_needed,
             wake,
             join_gate,
+            old_processes,
             attendance,
             peers,
         };
@@ -185,6 +189,7 @@ impl CredentialService {
                 self.wake.notify_one();
             }
             response.disk_error = self.store.save_pushed().await.err();
+            self.old_processes.update_credentials().await;
         }
         // The new process may have read the file before this write.
         if self.node.phase.is_superseded() {

@@ -178,6 +178,11 @@ impl CredentialStore {
         self.disk.run(limit, self.job(operation)?).await.map_err(disk_failure)
     }
 
+    /// Reads the entries that another process has saved.
+    pub(crate) async fn load(&self) -> Result<(), String> {
+        self.with_file(DISK_TIMEOUT, Replica::load).await
+    }
+
     /// Saves the entries that a peer has pushed. The peer adds the file's name to the error.
     pub(super) async fn save_pushed(&self) -> Result<(), String> {
         let job = self.job(Replica::save)?;
