@@ -8,12 +8,14 @@ use tidegate_net::Resolver;
 use super::build::RuleDeps;
 use super::dns_failures::new_name_warning;
 use super::moved_pools::MovedPools;
-use super::moved_splits::SplitChange;
-use super::obsolete_overrides::ObsoleteOverrides;
+use super::moved_splits::{SplitChange, Splits};
+use super::obsolete_overrides::{Listing, ObsoleteOverrides};
 use super::pool_map::{PlanChange, PoolMap};
+use super::route_table::RouteTable;
 use super::warnings::{Activation, LimitSummary, limit_warnings, running_limits};
 use crate::change::warnings::ChangeWarnings;
 use crate::overrides::pools::PoolOverrides;
+use crate::overrides::split_overrides::SplitRoute;
 use crate::services::certificate_fallbacks::CertificateFallbacks;
 use crate::services::credentials::CredentialStore;
 use crate::services::discovery::Preflight;
@@ -50,14 +52,14 @@ impl ChangeCheck {
     /// The change replaces running backends with an empty service, ends or swaps a split by moving
     /// its groups, or merges pools that have different overrides.
     pub(crate) async fn check_change(&self, change: Change<'_>) -> Result<ChangeWarnings, String> {
-        let next = match change {
+        let (next, listing) = match change {
             Change::Reload(next) => {
                 self.preflight.check_file_services(next).await?;
-                next
+                (next, Listing::Masking)
             }
             Change::Apply(next) => {
                 self.preflight.check_new_services(next).await?;
-                next
+                (next, Listing::All)
             }
             // Only the previous process knows which backends are running. The upgrade protocol has
             // it check the services, in `check_empty_services`, before it hands over its state.
@@ -69,28 +71,38 @@ impl ChangeCheck {
         };
         let current = self.config.plan();
         let change = PlanChange::new(&current, next);
-        let mut warnings = self.change_warnings(&change).await;
+        let mut warnings = self.change_warnings(&change, listing).await;
         // Overrides come last, because a command can arrive during the lookups above.
-        let split_warnings = self.check_overrides(&change)?;
+        let split_warnings = self.check_overrides(&change, listing)?;
         warnings.routing = [split_warnings, warnings.routing].concat();
         Ok(warnings)
     }
 
     /// Checks that `change` does not end or swap an active split by accident, and does not merge
     /// pools that have different backend overrides. Returns the warnings about splits.
-    fn check_overrides(&self, change: &PlanChange<'_>) -> Result<Vec<String>, String> {
+    fn check_overrides(
+        &self,
+        change: &PlanChange<'_>,
+        listing: Listing,
+    ) -> Result<Vec<String>, String> {
         let splits = self.pool_overrides.splits_and_resets();
         if splits.is_empty() && !self.pool_overrides.has_backend_overrides() {
             return Ok(Vec::new());
         }
-        let warnings = SplitChange::new(change.map(), &splits).check()?;
+        let split_change = SplitChange::new(change.map(), &splits);
+        let mut warnings = split_change.check()?;
+        if listing == Listing::All {
+            let mut next = splits.clone();
+            next.extend(split_change.copies());
+            warnings.extend(remaining_splits(&change.map().new, &next));
+        }
         self.moved_pools.check_merged_pools(change.map())?;
         Ok(warnings)
     }
 
     /// Compares the two plans. The lookups run concurrently, so that their timeouts do not add up.
     /// The new plan must have passed `check_new_services`.
-    async fn change_warnings(&self, change: &PlanChange<'_>) -> ChangeWarnings {
+    async fn change_warnings(&self, change: &PlanChange<'_>, listing: Listing) -> ChangeWarnings {
         let (current, next) = (change.old, change.new);
         let (services, server, unresolved_names) = tokio::join!(
             self.preflight.new_service_warnings(next),
@@ -98,7 +110,8 @@ impl ChangeCheck {
             new_name_warning(&self.resolver, current, next),
         );
         let next_overrides = self.moved_pools.preview_overrides(change);
-        let mut routing = self.obsolete_overrides.backend_warnings(change, &next_overrides);
+        let mut routing =
+            self.obsolete_overrides.backend_warnings(change, &next_overrides, listing);
         routing.extend(
             self.moved_pools.drain_warnings(change).into_iter().chain(services).chain(server),
         );
@@ -110,4 +123,21 @@ impl ChangeCheck {
         routing.extend(limit_warnings(&running, &limits, Activation::Reload));
         ChangeWarnings { routing, unresolved_names }
     }
+}
+
+/// Describes each of the `splits` that replaces the weights that `table` configures.
+fn remaining_splits(table: &RouteTable, splits: &Splits) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for route in SplitRoute::all(table) {
+        let split = splits.get(&route.name).map(|issued| &issued.split);
+        if route.weights(split) != route.weights(None) {
+            let (name, weights, configured) =
+                (&route.name, route.describe(split), route.describe(None));
+            warnings.push(format!(
+                "the split {weights} of {name} still applies instead of the configured {configured}; \
+                 to undo it, use `tidegate split {name} --reset`"
+            ));
+        }
+    }
+    warnings
 }

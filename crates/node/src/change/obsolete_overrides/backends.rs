@@ -8,7 +8,7 @@ use tidegate_base::common::time;
 use tidegate_cluster::overrides::Overrides;
 
 use super::evaluation::{Effect, EvaluatedOverride, evaluate};
-use super::warnings::override_warnings;
+use super::warnings::{Listing, override_warnings};
 use super::{LOG_TARGET, ObsoleteOverrides};
 use crate::change::pool_map::{PlanChange, PoolMap};
 use crate::change::route_table::RouteTable;
@@ -21,6 +21,7 @@ impl ObsoleteOverrides {
         &self,
         change: &PlanChange<'_>,
         next_overrides: &Overrides,
+        listing: Listing,
     ) -> Vec<String> {
         let before = self.evaluate_running();
         if before.is_empty() {
@@ -28,7 +29,7 @@ impl ObsoleteOverrides {
         }
         let PoolMap { old, new, .. } = change.map();
         let after = next_overrides.with_store(|store| evaluate(new, store));
-        override_warnings(old, &before, new, &after)
+        override_warnings(old, &before, new, &after, listing)
     }
 
     /// Identifies the backend overrides that this node's configuration has superseded.

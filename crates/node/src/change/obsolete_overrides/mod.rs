@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use tidegate_cluster::overrides::Overrides;
 
+pub(crate) use self::warnings::Listing;
 use crate::overrides::pools::PoolOverrides;
 use crate::peers::peer_calls::{PeerQuery, Target};
 use crate::services::{Hook, Service, Startup, done};

@@ -1,6 +1,7 @@
 //! Lists the backend overrides that a configuration change ends, and those that mask the change.
 
 use std::collections::HashSet;
+use std::net::SocketAddr;
 
 use tidegate_base::common::RuleName;
 use tidegate_cluster::overrides::OverrideValue;
@@ -8,8 +9,24 @@ use tidegate_cluster::overrides::OverrideValue;
 use super::evaluation::{Effect, EvaluatedOverride, configured_fingerprint};
 use crate::change::route_table::RouteTable;
 
-/// Maximum number of overrides in each of the two lists.
-const MAX_LISTED: usize = 20;
+/// Which of the overrides that still apply after a change are listed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Listing {
+    /// Only the overrides that mask the change. A reload can be automatic, and frequent.
+    Masking,
+    /// Every override, because the operator expects the applied rules to be what runs.
+    All,
+}
+
+impl Listing {
+    /// Maximum number of overrides in each of the two lists.
+    fn max_len(self) -> usize {
+        match self {
+            Listing::Masking => 20,
+            Listing::All => 1000,
+        }
+    }
+}
 
 /// Compares the overrides `before` and `after` the change from the `old` to the `new` configuration.
 pub(super) fn override_warnings(
@@ -17,6 +34,7 @@ pub(super) fn override_warnings(
     before: &[EvaluatedOverride],
     new: &RouteTable,
     after: &[EvaluatedOverride],
+    listing: Listing,
 ) -> Vec<String> {
     let applied = before.iter().filter(|entry| entry.effect == Effect::Applies);
     let applied: HashSet<_> = applied.map(|entry| &entry.key).collect();
@@ -35,18 +53,26 @@ pub(super) fn override_warnings(
                     "{entry} no longer applies, because this change removes that pool"
                 ));
             }
-            // The drain of a deleted backend masks nothing.
-            Effect::Applies if entry.is_drain() && entry.configured == 0 => {}
+            // The drain of a deleted backend masks nothing. That of a resolved address does.
+            Effect::Applies if entry.is_drain() && entry.configured == 0 => {
+                let mut backends = new.backends(&entry.target.rule).keys();
+                let has_names = backends.any(|backend| backend.parse::<SocketAddr>().is_err());
+                if has_names && listing == Listing::All {
+                    masking.push(masking_warning(entry));
+                }
+            }
             Effect::Applies => {
                 let is_edited = configured_fingerprint(old, &entry.target) != entry.configured;
-                if is_edited || !was_applied || reduced.contains(&entry.target.rule) {
+                let masks = is_edited || !was_applied || reduced.contains(&entry.target.rule);
+                if masks || listing == Listing::All {
                     masking.push(masking_warning(entry));
                 }
             }
             Effect::Obsolete | Effect::Retained => {}
         }
     }
-    [shorten(ended, "end"), shorten(masking, "still apply")].concat()
+    let max_len = listing.max_len();
+    [shorten(ended, "end", max_len), shorten(masking, "still apply", max_len)].concat()
 }
 
 /// The operator expects the traffic of these pools to go to the remaining configured backends, so
@@ -72,11 +98,11 @@ fn masking_warning(entry: &EvaluatedOverride) -> String {
     format!("{entry} still applies after this change; to undo it, use `tidegate {command}`")
 }
 
-fn shorten(mut lines: Vec<String>, verb: &str) -> Vec<String> {
+fn shorten(mut lines: Vec<String>, verb: &str, max_len: usize) -> Vec<String> {
     lines.sort();
-    if lines.len() > MAX_LISTED {
-        let summary = format!("{} overrides {verb}, of which {MAX_LISTED} are listed", lines.len());
-        lines.truncate(MAX_LISTED);
+    if lines.len() > max_len {
+        let summary = format!("{} overrides {verb}, of which {max_len} are listed", lines.len());
+        lines.truncate(max_len);
         lines.push(summary);
     }
     lines
