@@ -1379,7 +1379,7 @@ paths:
     post:
       operationId: deleteCertificate
       tags: [Lifecycle]
-      summary: Delete an on-demand certificate on all nodes, or a fallback on this node
+      summary: Delete an on-demand certificate or a fallback on all nodes
       description: Does not revoke the certificate. Returns 404 unless the name is an on-demand name or, with `fallback`, has a fallback.
       requestBody:
         required: true
@@ -2328,7 +2328,7 @@ components:
       additionalProperties: false
       required: ["name"]
       properties:
-        fallback: {type: "boolean", description: "Delete only the fallback for the name, on this node."}
+        fallback: {type: "boolean", description: "Delete only the fallback for the name."}
         name: {type: "string", description: "An on-demand name, or the name of a fallback."}
 
     Difference:

@@ -26,6 +26,7 @@ pub mod node_template;
 mod offline;
 mod pipe;
 pub mod plan;
+mod public_exceptions;
 pub mod referenced_files;
 mod scalars;
 mod schema;

@@ -13,6 +13,7 @@ use tidegate_http::shared_regex::SharedRegex;
 
 use crate::bundle::shared_rules::{SharedRules, is_shared_field};
 use crate::error::ConfigErrors;
+use crate::public_exceptions::PublicExceptions;
 use crate::source::{FileCopies, Source};
 use crate::watch::fingerprints::FileFingerprints;
 
@@ -39,6 +40,7 @@ pub struct PlanSource {
     route_locations: Arc<HashMap<RuleName, String>>,
     /// Keeps the expressions of the rules compiled, for the router and for the next reload.
     regexes: Arc<Vec<SharedRegex>>,
+    pub(crate) public_exceptions: Arc<PublicExceptions>,
     pub(crate) unsafe_settings: ConfigErrors,
     /// Why the node runs without its default state directory.
     pub(crate) state_dir_failure: Option<StateDirFailure>,
@@ -78,14 +80,16 @@ impl fmt::Debug for PlanSource {
 }
 
 impl PlanSource {
-    /// A source of which only the locations of the routes and the expressions are known so far.
+    /// A source of which only the findings of the validation are known so far.
     pub(crate) fn from_validation(
         locations: HashMap<RuleName, String>,
         regexes: Vec<SharedRegex>,
+        public_exceptions: PublicExceptions,
     ) -> Self {
         PlanSource {
             route_locations: Arc::new(locations),
             regexes: Arc::new(regexes),
+            public_exceptions: Arc::new(public_exceptions),
             ..PlanSource::default()
         }
     }
@@ -108,6 +112,7 @@ impl PlanSource {
             copies: Arc::default(),
             route_locations: Arc::clone(&self.route_locations),
             regexes: Arc::clone(&self.regexes),
+            public_exceptions: Arc::clone(&self.public_exceptions),
             unsafe_settings: self.unsafe_settings.clone(),
             state_dir_failure: None,
         }

@@ -74,3 +74,17 @@ fn file_starts_with_the_overlap_closed_only_if_it_comes_from_a_backup() {
     let _node = Node::start(&file, 256);
     assert_narrowed_until_fixed(&file, web, admin);
 }
+
+#[test]
+fn reload_fails_if_an_exception_would_hide_a_new_protection() {
+    let dir = tempfile::tempdir().unwrap();
+    let (file, web, admin) = (dir.path().join("lb.yaml"), free_port(), free_port());
+    let text = config(web, admin, STATED);
+    fs::write(&file, &text).unwrap();
+    let _node = Node::start(&file, 1024);
+    assert!(becomes_true(TIMEOUT, || reload(admin).status.success()));
+    let added = "    routes:\n      - { match: { path_prefix: /.git }, respond: 403 }\n";
+    fs::write(&file, text.replace("    routes:\n", added)).unwrap();
+    let error = String::from_utf8(reload(admin).stderr).unwrap();
+    assert!(error.contains("would lift a further protection"), "{error}");
+}

@@ -289,7 +289,7 @@ operations! {
         { body: Some("RenewRequest") }
         |input| CommandKind::Renew.parse_command(input.body);
 
-    /// Delete an on-demand certificate on all nodes, or a fallback on this node
+    /// Delete an on-demand certificate or a fallback on all nodes
     DeleteCertificate(Command) -> Done: Change "/api/v1/certificates/delete"
         { body: Some("DeleteCertificateRequest") }
         |input| CommandKind::DeleteCertificate.parse_command(input.body);

@@ -48,6 +48,7 @@ use crate::error::{ConfigError, Problem};
 use crate::file::{self, File, values};
 use crate::plan::rule_set::RuleSet;
 use crate::plan::{AdminPlan, LogFormat, LogPlan, NodeSettings, Plan, SourcePath};
+use crate::public_exceptions::PublicExceptions;
 use crate::referenced_files::FileCache;
 use crate::scalars::url::Url;
 use crate::source::FileCopies;
@@ -62,6 +63,7 @@ pub(crate) struct Diagnostics<'a> {
     unsafe_settings: Vec<ConfigError>,
     /// Conditions that no real request meets. Their route decides how they are reported.
     dead_conditions: Vec<ConfigError>,
+    public_exceptions: PublicExceptions,
     warnings: Vec<ConfigError>,
     /// The directory that relative paths are relative to.
     dir: &'a Path,
@@ -175,6 +177,7 @@ pub(crate) fn plan(
         errors: Vec::new(),
         unsafe_settings: Vec::new(),
         dead_conditions: Vec::new(),
+        public_exceptions: PublicExceptions::new(),
         warnings: Vec::new(),
         dir,
         copies,
@@ -299,7 +302,11 @@ pub(crate) fn plan(
         acme,
         digest: String::new(),
         settings_digest: String::new(),
-        written: PlanSource::from_validation(route_locations, regexes.into_regexes()),
+        written: PlanSource::from_validation(
+            route_locations,
+            regexes.into_regexes(),
+            std::mem::take(&mut diagnostics.public_exceptions),
+        ),
     };
     let Diagnostics { errors, unsafe_settings, warnings, cache, .. } = diagnostics;
     Validated { plan, errors, unsafe_settings, warnings, fingerprints: cache.fingerprints }

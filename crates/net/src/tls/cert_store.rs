@@ -31,6 +31,8 @@ struct Indexes {
     /// Earlier certificates, which stand in for invalid files and for pending ACME certificates.
     fallbacks: NameIndex,
     managed: ManagedIndex,
+    /// The fallbacks of the first managed name, for clients that send no name or an unknown one.
+    managed_default_fallbacks: Vec<Arc<Certificate>>,
 }
 
 impl CertificateStore {
@@ -43,9 +45,13 @@ impl CertificateStore {
         managed: Vec<(String, Slot)>,
         has_default_file: bool,
     ) {
+        let fallbacks = NameIndex::new(fallbacks, has_default_file);
+        let of_default = managed.iter().take(1).flat_map(|(name, _)| fallbacks.matching(name));
+        let managed_default_fallbacks = of_default.cloned().collect();
         self.configured.store(Arc::new(Indexes {
             files: NameIndex::new(files, has_default_file),
-            fallbacks: NameIndex::new(fallbacks, has_default_file),
+            fallbacks,
+            managed_default_fallbacks,
             managed: ManagedIndex::new(managed),
         }));
     }
@@ -75,7 +81,7 @@ impl CertificateStore {
         local: Option<IpAddr>,
     ) -> Option<Arc<CertifiedKey>> {
         let index = self.configured.load();
-        let Indexes { files, fallbacks, managed } = &**index;
+        let Indexes { files, fallbacks, managed, managed_default_fallbacks } = &**index;
         let now_ms = time::unix_ms();
         let from_files = |candidates: &[Arc<Certificate>], min_expiry_ms: u64| {
             let selected = select_file(candidates, schemes, min_expiry_ms)?;
@@ -112,6 +118,7 @@ impl CertificateStore {
             .or_else(|| from_files(&files.default, now_ms))
             .or_else(|| from_files(&fallbacks.default, now_ms))
             .or_else(|| managed.default.as_ref()?.issued(now_ms))
+            .or_else(|| from_files(managed_default_fallbacks, now_ms))
             .or_else(|| from_files(&files.default, IGNORE_DATES))
             .or_else(|| managed.default.as_ref()?.current())
     }
@@ -120,7 +127,7 @@ impl CertificateStore {
     /// send no name for an IP address, so `None` matches a managed certificate for any address.
     pub(super) fn has_name(&self, name: Option<&str>) -> bool {
         let index = self.configured.load();
-        let Indexes { files, fallbacks, managed } = &**index;
+        let Indexes { files, fallbacks, managed, .. } = &**index;
         let Some(name) = name else { return !managed.addresses.is_empty() };
         let has_wildcard = |suffix: &str| {
             files.wildcard.contains_key(suffix) || managed.wildcard.contains_key(suffix)
@@ -138,7 +145,7 @@ impl CertificateStore {
         let on_demand = self.on_demand.load();
         let Some(on_demand) = on_demand.as_deref() else { return false };
         let (index, now_ms) = (self.configured.load(), time::unix_ms());
-        let Indexes { files, fallbacks, managed } = &**index;
+        let Indexes { files, fallbacks, managed, .. } = &**index;
         // A name in `domains` has its own orders, and cannot become an on-demand name.
         if managed.exact.contains_key(name) || on_demand.covers(name, now_ms) {
             return false;

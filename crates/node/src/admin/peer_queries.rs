@@ -144,6 +144,9 @@ impl QueryServer {
             PeerQuery::Attendance(summary) => to_json(&self.attendance.respond(summary)),
             PeerQuery::ActiveBackends => to_json(&self.active_backends.report()?),
             PeerQuery::GossipKeys => to_json(&self.key_comparison.local_fingerprints()),
+            PeerQuery::DeleteFallback(name) => {
+                to_json(&self.api.commands.renewals.delete_local_fallback(&name).await)
+            }
             PeerQuery::Time => to_json(&time::unix_ms()),
             PeerQuery::LimitedClients { rule } => {
                 to_json(&self.limited.limited_clients(rule.as_deref()))

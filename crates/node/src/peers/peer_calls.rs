@@ -58,6 +58,8 @@ pub(crate) enum PeerQuery {
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         kinds: Vec<String>,
     },
+    /// A request to delete the fallback certificate for this name. The response is whether there was one.
+    DeleteFallback(String),
     /// A connectivity test with the querying node, which has this ID and name.
     Hearing { id: String, name: String },
     /// The checksums of the node's keys files, htpasswd files and remembered revocations.

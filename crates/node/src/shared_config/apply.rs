@@ -119,7 +119,9 @@ impl Replicator {
                 }
                 // A rollback returns to earlier names, and cannot state their prefix.
                 Some(_) => None,
-                None => check_user_names(&base, &plan).err(),
+                None => {
+                    check_user_names(&base, &plan).and_then(|()| plan.check_exceptions(&base)).err()
+                }
             };
             let objection = users.into_iter().chain(removal).reduce(join_errors);
             Ok((Differences::between(&base, &plan), objection))

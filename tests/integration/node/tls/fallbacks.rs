@@ -139,6 +139,36 @@ async fn name_keeps_its_certificate_until_acme_issues_one_or_it_is_deleted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn client_without_sni_gets_the_fallback_until_one_node_deletes_it_everywhere() {
+    let (ca, dir) = (TestCa::new(), tempfile::tempdir().unwrap());
+    // A client sends no server name for an address.
+    let old = ca.issue(&["a.test", "192.0.2.1"]);
+    let with_state = |host: Ipv4Addr, rule: String| {
+        let rule = rule.replace("strict_sni: true, ", "");
+        format!("state_dir: {:?}\n{rule}", dir.path().join(host.to_string()))
+    };
+    let config = |host| with_state(host, rule(host, &[&old]));
+    let nodes = TestNode::start_group(2, dir.path(), config).await;
+    for (index, node) in nodes.iter().enumerate() {
+        let [first, host] = [&nodes[0], node]
+            .map(|node| node.address(0).ip().to_string().parse::<Ipv4Addr>().unwrap());
+        let keys = dir.path().join("keys");
+        let addresses = format!("bind_addr: '{host}:9090', peers: ['{first}:9090']");
+        let cluster =
+            format!("cluster: {{ node_name: n{index}, keys_file: {keys:?}, {addresses} }}\n");
+        let config = cluster + &with_state(host, acme_rule(host, "domains: [a.test]"));
+        assert_eq!(node.reload(&config).await, ReloadOutcome::Applied);
+        assert!(serves(node, &ca, "192.0.2.1", &old).await);
+    }
+    let client = Client::new(nodes[0].address(9900).to_string().parse().unwrap(), None);
+    let fallback = json!({ "name": "a.test", "fallback": true });
+    client.run_command(CommandKind::DeleteCertificate, &fallback).await.unwrap();
+    for node in &nodes {
+        assert!(!serves(node, &ca, "a.test", &old).await);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn name_keeps_its_certificate_until_it_has_an_on_demand_one() {
     let (ca, host) = (TestCa::new(), unique_host());
     let [old, issued] = [(); 2].map(|()| ca.issue(&["a.test"]));

@@ -152,7 +152,7 @@ pub(crate) struct RenewBody {
 pub(crate) struct DeleteCertificateBody {
     /// An on-demand name, or the name of a fallback.
     pub(super) name: String,
-    /// Delete only the fallback for the name, on this node.
+    /// Delete only the fallback for the name.
     #[serde(default)]
     pub(super) fallback: bool,
 }

@@ -86,7 +86,7 @@ pub enum Command {
         /// The name.
         name: String,
     },
-    /// Delete this node's fallback certificate for a name.
+    /// Delete the fallback certificate for a name on all nodes.
     DeleteFallback {
         /// The name.
         name: String,

@@ -47,11 +47,11 @@ enum CertificatesCommand {
         #[command(flatten)]
         node: NodeArgs,
     },
-    /// Delete an on-demand certificate on all nodes, or a fallback on one node. Does not revoke it
+    /// Delete an on-demand certificate or a fallback on all nodes. Does not revoke it
     Delete {
         /// An on-demand name, or the name of a fallback
         name: String,
-        /// Delete only the fallback for the name, on one node
+        /// Delete only the fallback for the name
         #[arg(long)]
         fallback: bool,
         #[command(flatten)]

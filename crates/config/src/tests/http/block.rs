@@ -35,3 +35,19 @@ fn entry_that_cannot_work_is_an_error() {
         assert!(errors.len() == 1 && errors[0].contains(expected), "{entries}: {errors:?}");
     }
 }
+
+#[test]
+fn entry_that_also_rejects_another_prefix_of_its_backend_is_reported() {
+    for (paths, backend, count) in
+        [("/v1", "b:1", 1), ("/v1", "c:1", 0), ("[/v1, /v2]", "b:1", 0), ("/v1/admin", "b:1", 0)]
+    {
+        let loaded = load_rule(&format!(
+            "block: [{{ match: {{ path_prefix: {paths} }} }}]
+routes:
+  - {{ match: {{ path_prefix: /v1 }}, strip_prefix: /v1, backends: ['b:1'] }}
+  - {{ match: {{ path_prefix: /v2 }}, strip_prefix: /v2, backends: ['{backend}'] }}"
+        ));
+        let fields = Vec::from_iter(loaded.warnings.iter().map(|warning| warning.field.as_str()));
+        assert_eq!(fields, vec!["rules[0].routes[1].strip_prefix"; count], "{paths} {backend}");
+    }
+}

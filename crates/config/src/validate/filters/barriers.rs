@@ -18,7 +18,7 @@ pub(super) struct Barrier {
     pub(super) opt_out: &'static str,
 }
 
-const AUTH: Barrier = Barrier {
+pub(super) const AUTH: Barrier = Barrier {
     name: "`auth`",
     key: "auth",
     stated_by: &["auth"],
@@ -103,6 +103,12 @@ pub(super) fn is_denial(route: &RoutePlan) -> bool {
 /// Whether `access` admits every client that it does not name.
 pub(super) fn is_open_by_default(access: &Access) -> bool {
     !access.is_allow_list() && access.boundaries().any(|ip| ip.is_ipv4() && access.allows(ip))
+}
+
+/// Whether the allow list of `access` has every IPv4 address, in any number of networks.
+pub(super) fn lists_everyone(access: &Access) -> bool {
+    let [allow, _] = access.sets();
+    allow.boundaries().all(|ip| ip.is_ipv6() || allow.longest_prefix(ip).is_some())
 }
 
 /// Whether a route gives no client more than its own fixed response or redirect.

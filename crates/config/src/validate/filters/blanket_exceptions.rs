@@ -3,45 +3,80 @@
 
 use std::collections::BTreeMap;
 
+use tidegate_base::common::text::phrases::list_up_to;
+
 use super::Diagnostics;
 use super::lost_barriers::{Barriers, PublicException};
+use crate::public_exceptions::Lifted;
 
-/// Maximum number of protected routes that a warning names.
+/// Maximum number of protected routes that a message names.
 const MAX_LISTED: usize = 8;
+/// Maximum number of protected routes with which another protected route is compared.
+const MAX_COMPARED: usize = 16;
 
 /// Warns once for each setting that states several of the `exceptions`, unless its route names the
-/// requests of each protected route.
+/// requests of each protected route. Also records what each setting of `rule` lifts, for the next edit.
 pub(super) fn check(
+    rule: &str,
     barriers: &Barriers<'_>,
     exceptions: &[PublicException],
     diagnostics: &mut Diagnostics<'_>,
 ) {
-    let mut by_setting: BTreeMap<_, Vec<&PublicException>> = BTreeMap::new();
+    let mut by_setting: BTreeMap<_, Vec<&PublicException>> =
+        barriers.public_settings().map(|setting| (setting, Vec::new())).collect();
     for exception in exceptions {
-        let distinct = by_setting.entry((exception.route, exception.barrier.key)).or_default();
-        if distinct.len() < MAX_LISTED
-            && !distinct.iter().any(|known| includes(barriers, known, exception))
-        {
-            distinct.retain(|known| !includes(barriers, exception, known));
-            distinct.push(exception);
-        }
+        by_setting.entry((exception.route, exception.barrier.key)).or_default().push(exception);
     }
-    for ((route, key), distinct) in by_setting {
-        if distinct.len() < 2 || distinct.iter().all(|exception| is_specific(barriers, exception)) {
+    for ((route, key), lifted) in by_setting {
+        let record = &barriers.records[route];
+        let unnamed = lifted.iter().copied().filter(|lifted| !is_specific(barriers, lifted));
+        let unnamed = distinct(barriers, unnamed);
+        let id = (rule.to_owned(), record.name.clone(), key);
+        let summary = Lifted { count: unnamed.len(), description: describe(barriers, &unnamed) };
+        diagnostics.public_exceptions.insert(id, summary);
+
+        let all = distinct(barriers, lifted.into_iter());
+        let message = if all.len() > 1 && !all.iter().all(|lifted| is_specific(barriers, lifted)) {
+            format!(
+                "lifts the protection of several paths or conditions: {}",
+                describe(barriers, &all)
+            )
+        } else if all.iter().any(|lifted| barriers.lifts_block_of_other_requests(lifted)) {
+            format!("admits everyone, and so lifts {}", describe(barriers, &all))
+        } else {
             continue;
-        }
-        let mut names = Vec::from_iter(distinct.iter().map(|exception| {
-            let protected = exception.bypass.protected;
-            let record = &barriers.records[barriers.route_indexes[protected]];
-            format!("the {} of {}", exception.barrier.name, record.label())
-        }));
-        names.dedup();
-        let message =
-            format!("lifts the protection of several paths or conditions: {}", names.join(", "));
+        };
         let hint = "state each intended exception on a route that has the conditions of both routes, \
                     and remove it here";
-        diagnostics.warn(&format!("{}.{key}", barriers.records[route].path), message, hint);
+        diagnostics.warn(&format!("{}.{key}", record.path), message, hint);
     }
+}
+
+/// Omits each of the `exceptions` whose protected route is a part of another protected route.
+fn distinct<'e>(
+    barriers: &Barriers<'_>,
+    exceptions: impl Iterator<Item = &'e PublicException>,
+) -> Vec<&'e PublicException> {
+    let mut distinct: Vec<&PublicException> = Vec::new();
+    for exception in exceptions {
+        if distinct.iter().take(MAX_COMPARED).any(|known| includes(barriers, known, exception)) {
+            continue;
+        }
+        if distinct.len() <= MAX_COMPARED {
+            distinct.retain(|known| !includes(barriers, exception, known));
+        }
+        distinct.push(exception);
+    }
+    distinct
+}
+
+fn describe(barriers: &Barriers<'_>, exceptions: &[&PublicException]) -> String {
+    let mut names = Vec::from_iter(exceptions.iter().map(|exception| {
+        let record = &barriers.records[barriers.route_indexes[exception.bypass.protected]];
+        format!("the {} of {}", exception.barrier.name, record.label())
+    }));
+    names.dedup();
+    list_up_to(MAX_LISTED, &names)
 }
 
 /// Whether the protected route of `outer` has the same barrier for all requests of the protected route

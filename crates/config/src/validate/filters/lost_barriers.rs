@@ -9,8 +9,9 @@ use tidegate_proxy::http::Protections;
 use tidegate_proxy::plan::http_plan::{ClosedOverlaps, HttpPlan, PathMatch, RoutePlan};
 
 use super::barriers::{
-    ACCESS, AUTHORIZATION, Barrier, CLAIMS, DENIAL, DENY_LIST, REPEAT_ACCESS, denies_everyone,
-    exposes_nothing, find_barrier, is_denial, is_open_by_default, share_backend,
+    ACCESS, AUTH, AUTHORIZATION, Barrier, CLAIMS, DENIAL, DENY_LIST, REPEAT_ACCESS,
+    denies_everyone, exposes_nothing, find_barrier, is_denial, is_open_by_default, lists_everyone,
+    share_backend,
 };
 use super::site_overlaps::{SiteRoutes, describe_paths};
 use super::{Diagnostics, RouteRecord};
@@ -85,6 +86,23 @@ impl Barriers<'_> {
     pub(super) fn repeats_conditions(&self, winner: usize, protected: usize) -> bool {
         let (plan, other) = (&self.plans[winner], &self.plans[protected]);
         (other.methods.is_empty() || plan.methods == other.methods) && repeats_tests(plan, other)
+    }
+
+    /// The route and the key of each setting that would be an exception for public requests.
+    pub(super) fn public_settings(&self) -> impl Iterator<Item = (usize, &'static str)> {
+        let settings = (0..self.records.len())
+            .flat_map(|route| [AUTH, ACCESS, AUTHORIZATION].map(|barrier| (route, barrier)));
+        settings
+            .filter(|(route, barrier)| {
+                self.admits_everyone(*route, barrier) && self.has_key(*route, barrier.key)
+            })
+            .map(|(route, barrier)| (route, barrier.key))
+    }
+
+    /// Whether `exception` lifts a block by a header, a parameter or a client that its route does not name.
+    pub(super) fn lifts_block_of_other_requests(&self, exception: &PublicException) -> bool {
+        let PublicException { barrier, bypass, .. } = exception;
+        self.blocks_other_requests(barrier, bypass.winner, bypass.protected)
     }
 
     /// Finds the barriers that routes drop, and the barriers that they lift for every client.
@@ -191,9 +209,11 @@ impl Barriers<'_> {
             let has_allow_list = authorization.is_some_and(|plan| plan.default == Permission::Deny);
             let is_stated = (*barrier == AUTHORIZATION && has_allow_list)
                 || barrier.stated_by.iter().any(|key| self.has_key(route, key));
+            // `tidegate import` lists everyone as several networks to keep the behavior of the original.
             is_stated
                 && !(self.blocks_other_requests(barrier, winner, protected)
-                    && self.admits_everyone(route, barrier))
+                    && self.admits_everyone(route, barrier)
+                    && !self.http.routes[route].access.is_allow_list())
         })
     }
 
@@ -201,8 +221,7 @@ impl Barriers<'_> {
     fn admits_everyone(&self, route: usize, barrier: &Barrier) -> bool {
         let plan = &self.http.routes[route];
         if barrier.key == ACCESS.key {
-            let has_allow_list = !plan.access.sets()[0].is_unset();
-            has_allow_list && !plan.access.is_allow_list() && !self.has_key(route, "match.client")
+            lists_everyone(&plan.access) && !self.has_key(route, "match.client")
         } else if barrier.key == AUTHORIZATION.key {
             plan.authorization.as_ref().is_some_and(|policy| policy.allows_everyone())
         } else {

@@ -6,6 +6,7 @@ mod auto_ban;
 mod barriers;
 mod blanket_exceptions;
 mod block;
+mod blocked_backends;
 mod cache;
 mod cache_privacy;
 mod cdn;
@@ -219,6 +220,7 @@ impl FilterPlanner {
         http.blocks = block::plans(routes, context, diagnostics);
         (http.closed_overlaps, http.outranked_limits) =
             shadowing::check(http, routes, context, diagnostics);
+        blocked_backends::check(http, routes, diagnostics);
         auth_loops::check(http, routes, context, diagnostics);
         ambiguity::check(http, pool, routes, context, diagnostics);
     }

@@ -50,7 +50,7 @@ pub(super) fn check(
         return (closed, outranked.limits);
     }
     outranked.check_count(http, routes, &route_indexes, diagnostics);
-    blanket_exceptions::check(&barriers, &exceptions, diagnostics);
+    blanket_exceptions::check(context.rule_name, &barriers, &exceptions, diagnostics);
     let of_access = exceptions.iter().filter(|exception| exception.barrier.key == ACCESS.key);
     let stating_routes = of_access.map(|exception| exception.route).collect();
     inherited_access::check(http, &rule_access, routes, &stating_routes, diagnostics);

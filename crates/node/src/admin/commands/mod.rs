@@ -98,7 +98,9 @@ impl Commands {
             Command::DeleteCertificate { name } => {
                 return self.renewals.delete_certificate(&name);
             }
-            Command::DeleteFallback { name } => return self.renewals.delete_fallback(&name).await,
+            Command::DeleteFallback { name } => {
+                return self.renewals.delete_fallback(&name, &self.node.peers).await;
+            }
             Command::Unban { client } => self.plan_unban(client)?,
             Command::Drain { selector, keep_last, close_connections } => {
                 let (selector, hosts) = (resolve(selector)?, self.node.member_hosts());

@@ -10,6 +10,7 @@ use tidegate_base::common::events::{EventKind, EventSink};
 use tidegate_base::common::text::printable;
 
 use super::LOG_TARGET;
+use crate::peers::peer_calls::{PeerClient, PeerQuery, Reply, Target};
 use crate::services::acme::{Acme, RenewError};
 use crate::services::certificate_fallbacks::CertificateFallbacks;
 use crate::shared_config::SharedConfig;
@@ -93,19 +94,44 @@ impl CertificateCommands {
         Ok(format!("{message}; the next handshake orders a new one unless `ask` denies the name"))
     }
 
-    /// Deletes this node's fallback for `name`. The on-demand name stays, because it may already
+    /// Deletes the fallback for `name` on all nodes. The on-demand name stays, because it may already
     /// have the certificate that replaces the fallback.
-    pub(super) async fn delete_fallback(&self, name: &str) -> Result<String, CommandError> {
-        if !self.fallbacks.delete(name).await {
-            return Err(CommandError::NotFound(format!(
-                "`{}` has no fallback on {}; `tidegate certificates` shows the fallbacks",
-                printable(name, MAX_NAME_CHARS),
-                self.name
+    pub(super) async fn delete_fallback(
+        &self,
+        name: &str,
+        peers: &PeerClient,
+    ) -> Result<String, CommandError> {
+        let mut is_deleted = self.delete_local_fallback(name).await;
+        let (query, mut failures) = (PeerQuery::DeleteFallback(name.to_owned()), Vec::new());
+        for Reply { node, result } in peers.call::<bool>(Target::All, &query).await {
+            match result {
+                Ok(had_fallback) => is_deleted |= had_fallback,
+                Err(error) => failures.push(format!("{node}: {error}")),
+            }
+        }
+        let name = printable(name, MAX_NAME_CHARS);
+        let message = format!("the fallback certificate for {name} is deleted");
+        if is_deleted {
+            self.report_accepted(&message);
+        }
+        if !failures.is_empty() {
+            return Err(CommandError::Conflict(format!(
+                "some nodes may still serve a fallback for {name} ({}); repeat the command when they \
+                 respond",
+                failures.join(", ")
             )));
         }
-        let message = format!("the fallback certificate for {name} is deleted on {}", self.name);
-        self.report_accepted(&message);
-        Ok(format!("{message}; in a cluster, repeat this command on each node"))
+        if !is_deleted {
+            return Err(CommandError::NotFound(format!(
+                "`{name}` has no fallback; `tidegate certificates` shows the fallbacks"
+            )));
+        }
+        Ok(format!("{message} on all running nodes"))
+    }
+
+    /// Returns whether this node had a fallback for `name`.
+    pub(crate) async fn delete_local_fallback(&self, name: &str) -> bool {
+        self.fallbacks.delete(name).await
     }
 
     /// Logs a command and emits its event. The event's subject is this node, so that it is not merged

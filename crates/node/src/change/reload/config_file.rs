@@ -197,6 +197,9 @@ impl Reloader {
             self.node.config.set_plan(Arc::new(plan));
             return ReloadOutcome::Unchanged;
         }
+        if let Err(error) = plan.check_exceptions(&self.node.config.plan()) {
+            return self.reject_reload(&error);
+        }
         let checked = self.check.check_change(Change::Reload(&plan)).await;
         let ChangeWarnings { routing, unresolved_names } = match checked {
             Ok(warnings) => warnings,

@@ -40,7 +40,7 @@ pub(crate) struct CertificateFallbacks {
     config: Arc<ActiveConfig>,
     acme: Arc<Acme>,
     managed: Arc<ManagedCertificates>,
-    /// This lock serializes reloads.
+    /// The lock that serializes reloads.
     listeners: Arc<tokio::sync::Mutex<Listeners>>,
     file: Arc<StateFile<FallbackStore>>,
     /// The rules whose running certificates the new process of an upgrade needs.
@@ -151,6 +151,21 @@ impl CertificateFallbacks {
         Fallbacks::select(&Vec::from_iter(earlier), new.certificate_files(), &acme, now_ms)
     }
 
+    /// Offers the ACME certificates to the next process, whose file may no longer list their names.
+    fn save_acme_certificates(&self) {
+        for rule in &self.config.snapshot().rules {
+            let issued = self.acme_certificates(&rule.plan);
+            if !issued.is_empty() {
+                self.file.source().add_configured(&rule.plan.name, issued);
+                self.file.mark_changed();
+            }
+        }
+    }
+
+    fn acme_certificates(&self, rule: &RuleSpec) -> Vec<ServedPlan> {
+        rule.acme_names.iter().filter_map(|name| self.acme.served_plan(name)).collect()
+    }
+
     /// Offers the ACME certificates of the names that `next` no longer lists to the next installation.
     fn keep_unlisted_certificates(&self, next: &Plan) {
         let running = self.config.snapshot();
@@ -187,7 +202,7 @@ async fn prune(fallbacks: Weak<CertificateFallbacks>) {
 }
 
 impl Reloadable for Arc<CertificateFallbacks> {
-    /// It must run before the ACME service forgets the removed names.
+    /// The hook must run before the ACME service forgets the removed names.
     fn reload<'a>(&'a self, plan: &'a Plan, step: Reload) -> Hook<'a> {
         if step == Reload::Load {
             self.keep_unlisted_certificates(plan);
@@ -206,6 +221,7 @@ impl Service for Arc<CertificateFallbacks> {
 
     fn drain<'a>(&'a self, step: Drain) -> Hook<'a> {
         if step == Drain::Closed {
+            self.save_acme_certificates();
             return Box::pin(self.file.flush());
         }
         done()
@@ -243,7 +259,9 @@ impl Service for Arc<CertificateFallbacks> {
         let running = self.config.snapshot();
         for name in self.requested_rules.lock().iter() {
             let Some(rule) = running.rule(&name.as_str().into()) else { continue };
-            for served in rule.plan.certificate_files() {
+            for served in
+                rule.plan.certificate_files().iter().chain(&self.acme_certificates(&rule.plan))
+            {
                 state.fallback_certificates.push(SavedCertificate::new(&rule.plan.name, served));
             }
         }

@@ -74,6 +74,11 @@ impl FallbackStore {
         has_changed
     }
 
+    /// Also saves `certificates` for the next process, until the next [`FallbackStore::replace`].
+    pub(super) fn add_configured(&self, rule: &RuleName, certificates: Vec<ServedPlan>) {
+        self.configured.lock().entry(rule.clone()).or_default().extend(certificates);
+    }
+
     /// Adds the certificates in `saved` to the fallbacks, apart from damaged ones.
     pub(super) fn import(&self, saved: &[SavedCertificate]) {
         let mut fallbacks = self.fallbacks.lock();
