@@ -33,6 +33,15 @@ pub fn summary(loaded: &Loaded, file: &str) -> String {
             let _ = writeln!(out, "upstream {name}: {}", pluralize(pool.backends.len(), "backend"));
         }
     }
+    let grouped = plan.rules.iter().flat_map(|rule| rule.upstream_groups());
+    for (name, groups) in std::collections::BTreeMap::from_iter(grouped) {
+        let _ = write!(out, "upstream {name}: groups");
+        for group in groups {
+            let upstream = group.pool.upstream.as_deref().unwrap_or_default();
+            let _ = write!(out, " {upstream}={}", group.weight);
+        }
+        out.push('\n');
+    }
     for rule in &plan.rules {
         let listen: Vec<_> = rule.listen_ranges.iter().map(ToString::to_string).collect();
         let backends = count_distinct(backends(rule));

@@ -27,13 +27,25 @@ impl<'a> PoolGroup<'a> {
             .zip(routes)
             .filter(|(plan, _)| !plan.inherits_action())
             .filter_map(|(plan, route)| Self::for_route(plan, &route.parts));
+        let default = Self::for_backends(rule, None);
+        let default = default
+            .unwrap_or_else(|| PoolGroup { name: &rule.plan.name, ..Self::single(&rule.pool) });
         let mut seen = HashSet::from([&rule.pool.plan().rule]);
-        let tls_pools =
-            rule.tls_pools.iter().flatten().filter(move |&pool| seen.insert(&pool.plan().rule));
-        once(PoolGroup { name: &rule.plan.name, ..Self::single(&rule.pool) })
-            .chain(tls_pools.map(Self::single))
+        let tls_groups = rule.tls_pools.iter().enumerate().filter_map(move |(index, pool)| {
+            let pool = pool.as_ref()?;
+            let grouped = Self::for_backends(rule, Some(index));
+            grouped.or_else(|| seen.insert(&pool.plan().rule).then(|| Self::single(pool)))
+        });
+        once(default)
+            .chain(tls_groups)
             .chain(route_groups)
             .chain(rule.authorities().map(Self::single))
+    }
+
+    /// The pools of a TLS route or else of the default backends, if their upstream has groups.
+    pub(crate) fn for_backends(rule: &'a Rule, tls_route: Option<usize>) -> Option<Self> {
+        let pools = rule.groups.get(&tls_route)?.all().collect();
+        Some(PoolGroup { name: &rule.plan.name, pools })
     }
 
     /// The group of a route's pools, or `None` if the route does not forward.

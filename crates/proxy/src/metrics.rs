@@ -9,7 +9,7 @@ use tidegate_http::grpc::GrpcStatus;
 
 use crate::rule::idle_pools::IdlePools;
 use crate::upstream::{BackendStatus, Pool, PoolMemo, PoolStatus};
-use crate::{HttpRule, Level, Reason, Rule, Snapshot, Workers};
+use crate::{HttpRule, Level, PoolRole, Reason, Rule, Snapshot, Workers};
 
 const GROUP_WEIGHT_HELP: &str =
     "Configured weight of a backend group, for routes with several groups.";
@@ -42,6 +42,7 @@ impl Snapshot {
         collect_upstream_metrics(self, idle, out);
         let mut pools = PoolMemo::default();
         collect_bypassed_groups(self, out);
+        collect_group_shares(self, idle, out);
         for rule in &self.rules {
             let name = rule.plan.name.to_string();
             collect_connection_metrics(rule, &name, out);
@@ -92,6 +93,23 @@ fn collect_upstream_metrics(snapshot: &Snapshot, idle: &IdlePools, out: &mut dyn
     }
 }
 
+/// Reports the weights of each upstream with groups once, and the pools that get no traffic.
+fn collect_group_shares(snapshot: &Snapshot, idle: &IdlePools, out: &mut dyn Sink) {
+    let lists = snapshot.rules.iter().flat_map(|rule| rule.plan.upstream_groups());
+    let help = "Weight in effect of each group of an upstream with groups.";
+    for (upstream, groups) in BTreeMap::from_iter(lists) {
+        for group in groups {
+            let name = group.pool.upstream.as_deref().unwrap_or_default();
+            let labels = &[("upstream", &**upstream), ("group", name)];
+            out.gauge("tidegate_upstream_group_weight", help, labels, group.weight.into());
+        }
+    }
+    let help = "1 for a pool that only groups with weight 0 use. Other pools have no series.";
+    for pool in snapshot.pools().filter(|pool| idle.contains(pool)) {
+        out.gauge("tidegate_group_idle", help, &[("rule", &*pool.plan().rule.0)], 1.0);
+    }
+}
+
 /// Reports the pools whose outage other groups cover. The alerting rules relate inline groups by
 /// their names, which is not possible in a route that has an upstream.
 fn collect_bypassed_groups(snapshot: &Snapshot, out: &mut dyn Sink) {
@@ -101,15 +119,23 @@ fn collect_bypassed_groups(snapshot: &Snapshot, out: &mut dyn Sink) {
     // `required` collects the pools whose outage no other group covers.
     let (mut availability, mut required) = (BTreeMap::new(), HashSet::new());
     for rule in &snapshot.rules {
-        let direct = rule.tls_pools.iter().flatten().chain([&rule.pool]);
-        required.extend(direct.map(|pool| &pool.plan().rule));
+        for (pool, role) in rule.plan.pools_with_roles() {
+            if matches!(role, PoolRole::Default | PoolRole::TlsRoute) {
+                required.insert(&pool.rule);
+            }
+        }
+        let of_rule = rule.groups.values().map(|groups| Vec::from_iter(groups.all()));
         let plans = rule.plan.http.iter().flat_map(|http| &http.routes);
-        for (plan, route) in plans.zip(rule.http.iter().flat_map(|http| http.routes())) {
-            let (groups, pools) = (plan.action.groups(), &route.parts.pools);
-            if groups.iter().all(|group| group.pool.upstream.is_none()) {
+        let routes = plans.zip(rule.http.iter().flat_map(|http| http.routes()));
+        let of_routes = routes.map(|(plan, route)| {
+            let weights = plan.action.groups().iter().map(|group| group.weight);
+            Vec::from_iter(weights.zip(&route.parts.pools))
+        });
+        for groups in of_rule.chain(of_routes) {
+            if groups.iter().all(|(_, pool)| pool.plan().upstream.is_none()) {
                 continue;
             }
-            let weighted = groups.iter().zip(pools).filter(|(group, _)| group.weight > 0);
+            let weighted = groups.iter().filter(|(weight, _)| *weight > 0);
             let states =
                 Vec::from_iter(weighted.map(|(_, pool)| (&pool.plan().rule, is_available(pool))));
             if states.iter().all(|(_, is_available)| !is_available) {

@@ -54,6 +54,7 @@ pub(crate) fn plan(backends: &[SocketAddr]) -> RuleSpec {
         },
         idle_timeout: Duration::from_secs(600),
         tls_pools: Vec::new(),
+        groups: Default::default(),
         rate_limit: None,
         limit_clients: Default::default(),
         caps: Default::default(),
@@ -153,6 +154,7 @@ fn build_rule(plan: RuleSpec, stats: Arc<RuleStats>, tickets: &Arc<TicketKeys>) 
         }),
         pool,
         tls_pools: Vec::new(),
+        groups: Default::default(),
         access: plan.access.clone(),
         caps: (caps.per_client.is_some() || caps.total.is_some())
             .then(|| Arc::new(ConnectionCaps::new(caps, 64))),
@@ -269,6 +271,7 @@ impl Proxy {
             plan: Arc::new(RuleSpec { http: Some(http), ..RuleSpec::clone(&previous.plan) }),
             pool: Arc::clone(&previous.pool),
             tls_pools: Vec::new(),
+            groups: Default::default(),
             access: previous.access.clone(),
             caps: None,
             limiter: None,

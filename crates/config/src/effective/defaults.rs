@@ -58,6 +58,10 @@ pub(super) fn shown_default(
     // Use the last path segment: `rules[3].routes[0]` is a route.
     let section = field.rsplit('.').next().unwrap_or_default();
     let section = section.split('[').next().unwrap_or_default();
+    // The settings of an upstream with groups are in the upstreams that it lists.
+    if section == "upstreams" && has("groups") {
+        return ShownDefault::Nothing;
+    }
     let is_default_auto = matches!(
         (section, key),
         ("rules" | "upstreams", "connect_attempts" | "panic_threshold")

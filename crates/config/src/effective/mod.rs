@@ -174,7 +174,9 @@ fn show_with(
                 }
             }
         })?;
-        let used: HashSet<_> = plan.rules[index].pools().flat_map(|pool| &pool.upstream).collect();
+        let rule = &plan.rules[index];
+        let mut used: HashSet<_> = rule.pools().flat_map(|pool| &pool.upstream).collect();
+        used.extend(rule.upstream_groups().map(|(name, _)| name));
         let is_used: Vec<_> = plan.rules.upstreams.iter().map(|name| used.contains(name)).collect();
         root.keep_rule(index, &is_used);
     }

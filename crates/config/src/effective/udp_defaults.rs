@@ -55,7 +55,10 @@ fn udp_rule<'p>(owner: &str, plan: &'p Plan) -> Option<&'p RuleSpec> {
         "rules" => plan.rules.get(index).filter(|rule| rule.udp.is_some()),
         "upstreams" => {
             let name = plan.rules.upstreams.get(index);
-            plan.rules.iter().find(|rule| rule.udp.is_some() && rule.pool.upstream.as_ref() == name)
+            plan.rules.iter().find(|rule| {
+                rule.udp.is_some()
+                    && rule.default_pools().any(|pool| pool.upstream.as_ref() == name)
+            })
         }
         _ => None,
     }

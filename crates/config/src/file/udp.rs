@@ -1,6 +1,6 @@
 //! The `udp:` section, and the defaults that differ for UDP rules.
 
-use std::collections::HashMap;
+use std::collections::HashSet;
 
 use tidegate_proxy::plan::UdpPlan;
 
@@ -41,15 +41,22 @@ impl File {
     pub(crate) fn upstreams_used_by(&self, is_selected: fn(&Rule) -> bool) -> Vec<(usize, bool)> {
         let (selected, others): (Vec<&Rule>, Vec<&Rule>) =
             self.rules.iter().flatten().partition(|rule| is_selected(rule));
-        let names = selected.into_iter().flat_map(upstream_names);
-        let mut users: HashMap<_, _> = names.map(|name| (name, false)).collect();
-        for name in others.into_iter().flat_map(upstream_names) {
-            users.entry(name).and_modify(|is_shared| *is_shared = true);
+        let [selected, others] = [selected, others].map(|rules| {
+            let names = rules.into_iter().flat_map(upstream_names);
+            let mut names: HashSet<_> = names.map(String::as_str).collect();
+            self.add_grouped_upstreams(&mut names);
+            names
+        });
+        let mut used = Vec::new();
+        for (i, upstream) in self.upstreams.iter().enumerate() {
+            // The settings of an upstream with groups are in the upstreams that it lists.
+            if let Some(Upstream { name: Some(name), groups: None, .. }) = upstream
+                && selected.contains(name.as_str())
+            {
+                used.push((i, others.contains(name.as_str())));
+            }
         }
-        let upstreams = self.upstreams.iter().enumerate();
-        upstreams
-            .filter_map(|(i, upstream)| Some((i, *users.get(upstream.as_ref()?.name.as_ref()?)?)))
-            .collect()
+        used
     }
 
     /// The defaults for a UDP rule without `udp:`.

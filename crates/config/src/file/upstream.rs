@@ -1,5 +1,7 @@
 //! The `upstreams:` section.
 
+use std::collections::HashSet;
+
 use tidegate_base::common::Ratio;
 
 use super::*;
@@ -8,7 +10,11 @@ section! {
     /// An item of `upstreams:`. Its settings have the same meaning and defaults as in a rule.
     struct Upstream {
         name: Option<String> => required(IDENTIFIER);
-        backends: Option<Items<Backend>> => required(BACKENDS);
+        backends: Option<Items<Backend>> => required_unless(BACKENDS, &["groups"]);
+        /// Skipped if unset, so that the digest of other upstreams equals that of 0.8.0.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        groups: Option<Items<UpstreamGroup>>
+            => optional(Kind::NonEmptyList(&Section(UpstreamGroup::KEYS)));
         balance: Balance = Rule::default().balance => rule_key("balance");
         hash_balance_factor: Option<HashFactor>
             => rule_key("hash_balance_factor");
@@ -37,6 +43,26 @@ section! {
         bandwidth_limit: Option<BandwidthLimit> => rule_key("bandwidth_limit");
         backend_tls: Option<BackendTls> => rule_key("backend_tls");
         circuit_breaker: Option<CircuitBreaker> => rule_key("circuit_breaker");
+    }
+}
+
+section! {
+    /// An item of an upstream's `groups:`.
+    struct UpstreamGroup {
+        upstream: Option<String> => required(IDENTIFIER);
+        weight: u32 = 1 => optional(Int(0, 65_535));
+    }
+}
+
+impl File {
+    /// Adds to `names` the upstreams in the `groups` of the upstreams that it contains.
+    pub(crate) fn add_grouped_upstreams<'f>(&'f self, names: &mut HashSet<&'f str>) {
+        for upstream in self.upstreams.iter().flatten() {
+            if upstream.name.as_deref().is_some_and(|name| names.contains(name)) {
+                let groups = upstream.groups.iter().flatten().flatten();
+                names.extend(groups.filter_map(|group| group.upstream.as_deref()));
+            }
+        }
     }
 }
 

@@ -127,7 +127,7 @@ fn plan<'f>(
     let is_http = rule.protocol == Protocol::Http;
     let sticky = if is_http { rule.sticky.as_ref() } else { None };
     http::apply_sticky_policy(sticky, &mut pool);
-    let (pool, tls_pools) =
+    let upstreams::RulePools { pool, tls_pools, groups } =
         upstreams::rule_pools(pool, sticky.is_some_and(http::uses_hashing), context, diagnostics);
 
     // An HTTP rule limits requests, so its limits are in the HTTP plan.
@@ -142,6 +142,11 @@ fn plan<'f>(
         (None, Vec::new(), limits.into_iter().next())
     };
     let (rate_limit, limit_clients) = rate_limit.map(|plan| (plan.limit, plan.clients)).unzip();
+    if let (Some(http), Some(shared)) = (&http, groups.get(&None))
+        && http.options.cache.is_some()
+    {
+        filters::warn_if_cache_mixes(&shared.groups, &context.field("cache"), diagnostics);
+    }
     let mut spec = RuleSpec {
         name: context.name.clone(),
         listen: rule.listen_addresses(),
@@ -166,6 +171,7 @@ fn plan<'f>(
         authorization: None,
         pool,
         tls_pools,
+        groups,
         udp: udp::plan(rule),
         tls,
         http,
@@ -224,6 +230,12 @@ fn authorization(
     for (route, pool) in routes.iter_mut().zip(&rule.tls_pools) {
         if let Some(pool) = pool.as_ref().filter(|pool| pool.upstream.is_some()) {
             route.backends = pool.backends.iter().map(|backend| backend.address.clone()).collect();
+        }
+    }
+    for (index, route) in routes.iter_mut().enumerate() {
+        if let Some(shared) = rule.groups.get(&Some(index)) {
+            let backends = shared.groups.iter().flat_map(|group| &group.pool.backends);
+            route.backends = backends.map(|backend| backend.address.clone()).collect();
         }
     }
     Some(authorization::plan(config, &routes, context, diagnostics))

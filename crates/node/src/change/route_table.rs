@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, HashSet};
 use tidegate_base::common::{PoolKey, RuleName};
 use tidegate_config::Plan;
 use tidegate_proxy::RuleSpec;
-use tidegate_proxy::plan::http_plan::RoutePlan;
+use tidegate_proxy::plan::GroupSource;
+use tidegate_proxy::plan::http_plan::{Group, RoutePlan};
 use tidegate_proxy::upstream::PoolPlan;
 
 use super::match_hash::tls_match_text;
@@ -20,6 +21,8 @@ pub(crate) type Fingerprints = BTreeMap<String, u64>;
 pub(crate) struct RouteTable {
     pub(crate) routes: Vec<Route>,
     pub(crate) pools: BTreeMap<RuleName, Fingerprints>,
+    /// The upstreams with groups by their key, each in the form of a route with that name.
+    pub(crate) upstreams: BTreeMap<RuleName, Route>,
     /// The nested routes that use their parent's action, by the parent's full name. They are not in
     /// `routes`, and other processes do not report them.
     pub(super) inheriting: BTreeMap<RuleName, Vec<RouteId>>,
@@ -33,9 +36,11 @@ pub(crate) struct Route {
     pub(crate) is_nested: bool,
     /// The pool of each group.
     pub(crate) pools: Vec<RuleName>,
-    /// The configured weight of each group of an HTTP route. Empty for other routes, and if another
-    /// process has not reported the weights.
+    /// The configured weight of each group. Empty for a single pool outside of an HTTP route, and if
+    /// another process has not reported the weights.
     pub(crate) weights: Vec<u32>,
+    /// The key of the upstream whose groups the route uses. A split then belongs to that upstream.
+    pub(crate) upstream: Option<RuleName>,
     /// The name under which an upgrade reports this route along with its empty services.
     pub(crate) reported_name: Option<String>,
 }
@@ -53,6 +58,9 @@ impl RouteTable {
     pub(crate) fn of_split_routes(plan: &Plan) -> Self {
         let mut table = RouteTable::default();
         for rule in plan.rules.iter() {
+            if !rule.groups.is_empty() {
+                table.add_backends(rule);
+            }
             for route in rule.http.iter().flat_map(|http| &http.routes) {
                 if route.action.groups().len() > 1 {
                     table.add_http_route(rule, route);
@@ -82,26 +90,48 @@ impl RouteTable {
     }
 
     fn add_rule(&mut self, rule: &RuleSpec) {
-        self.add_route(RouteId::default_route(rule), &rule.pool, Some(format!("{}/", rule.name)));
+        self.add_backends(rule);
         if let Some(http) = &rule.http {
             for route in &http.routes {
                 self.add_http_route(rule, route);
             }
             for (route, mirror) in &http.mirrors {
                 let name = RouteName::Mirror(PoolKey::route(&rule.name.0, route).to_name());
-                self.add_route(RouteId::named(name), &mirror.pool, None);
+                let pools = vec![self.add_pool(&mirror.pool)];
+                self.routes.push(Route::remote(RouteId::named(name), pools));
             }
-        }
-        for (index, route) in rule.tls.iter().flat_map(|tls| &tls.routes).enumerate() {
-            let pool = rule.tls_pools.get(index).and_then(Option::as_deref).unwrap_or(&rule.pool);
-            let reported_name = format!("{}/{}", rule.name, tls_match_text(route));
-            self.add_route(RouteId::tls(rule, route), pool, Some(reported_name));
         }
     }
 
-    fn add_route(&mut self, id: RouteId, pool: &PoolPlan, reported_name: Option<String>) {
-        let pools = vec![self.add_pool(pool)];
-        self.routes.push(Route { id, is_nested: false, pools, weights: Vec::new(), reported_name });
+    /// Adds the default backends and the TLS routes of `rule`.
+    fn add_backends(&mut self, rule: &RuleSpec) {
+        let mut add = |tls_route: Option<usize>, id: RouteId, pool: &PoolPlan, label: &str| {
+            let route = match rule.groups.get(&tls_route) {
+                Some(shared) => self.with_groups(id, &shared.source, &shared.groups),
+                None => Route::remote(id, vec![self.add_pool(pool)]),
+            };
+            let reported_name = Some(format!("{}/{label}", rule.name));
+            self.routes.push(Route { reported_name, ..route });
+        };
+        add(None, RouteId::default_route(rule), &rule.pool, "");
+        for (index, route) in rule.tls.iter().flat_map(|tls| &tls.routes).enumerate() {
+            let pool = rule.tls_pools.get(index).and_then(Option::as_deref).unwrap_or(&rule.pool);
+            add(Some(index), RouteId::tls(rule, route), pool, &tls_match_text(route));
+        }
+    }
+
+    /// Builds a route with `groups`, and adds their pools and their upstream.
+    fn with_groups(&mut self, id: RouteId, source: &GroupSource, groups: &[Group]) -> Route {
+        let pools = groups.iter().map(|group| self.add_pool(&group.pool)).collect();
+        let weights = groups.iter().map(|group| group.weight).collect();
+        let route = Route { weights, ..Route::remote(id, pools) };
+        let Some(name) = &source.upstream else { return route };
+        let key = PoolKey::Upstream(name).to_name();
+        self.upstreams.entry(key.clone()).or_insert_with(|| Route {
+            id: RouteId::named(RouteName::Plain(key.clone())),
+            ..route.clone()
+        });
+        Route { upstream: Some(key), ..route }
     }
 
     fn add_http_route(&mut self, rule: &RuleSpec, route: &RoutePlan) {
@@ -111,14 +141,12 @@ impl RouteTable {
             self.inheriting.entry(parent).or_default().push(RouteId::http(rule, route));
             return;
         }
-        let groups = route.action.groups();
-        let pools = groups.iter().map(|group| self.add_pool(&group.pool)).collect();
+        let id = RouteId::http(rule, route);
+        let added = self.with_groups(id, &route.group_source, route.action.groups());
         self.routes.push(Route {
-            id: RouteId::http(rule, route),
             is_nested: route.parent.is_some(),
-            pools,
-            weights: groups.iter().map(|group| group.weight).collect(),
             reported_name: Some(PoolKey::route(&rule.name.0, &route.name).to_string()),
+            ..added
         });
     }
 
@@ -137,9 +165,16 @@ impl RouteTable {
 }
 
 impl Route {
-    /// A route that another process has described.
+    /// A route of which only the pools are known, such as one that another process has described.
     pub(crate) fn remote(id: RouteId, pools: Vec<RuleName>) -> Self {
-        Route { id, is_nested: false, pools, weights: Vec::new(), reported_name: None }
+        Route {
+            id,
+            is_nested: false,
+            pools,
+            weights: Vec::new(),
+            upstream: None,
+            reported_name: None,
+        }
     }
 
     /// The pools that receive traffic. A group with weight 0 receives none.

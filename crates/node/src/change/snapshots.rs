@@ -10,7 +10,7 @@ use crate::listeners::{Listeners, reserve_range_descriptors};
 use crate::overrides::backend_overrides;
 use crate::overrides::bans::BanEnforcer;
 use crate::overrides::pools::PoolOverrides;
-use crate::overrides::split_overrides::group_weights;
+use crate::overrides::split_overrides::has_same_splits;
 use crate::services::auto_bans::AutoBans;
 use crate::services::certificate_fallbacks::CertificateFallbacks;
 use crate::services::memory::MemoryMonitor;
@@ -96,7 +96,7 @@ impl SnapshotPublisher {
             let current = rules.get(&desired.name);
             current.is_some_and(|current| {
                 !backend_overrides::same_backends(&current.plan, desired)
-                    || group_weights(&current.plan).ne(group_weights(desired))
+                    || !has_same_splits(&current.plan, desired)
             })
         })
     }

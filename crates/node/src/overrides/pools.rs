@@ -117,7 +117,7 @@ impl PoolOverrides {
     pub(crate) fn plan_for_build<'a>(&self, plan: &'a Plan) -> Cow<'a, Plan> {
         self.overrides.with_store(|store| {
             let overridden = backend_overrides::plan_for_build(plan, store, time::now());
-            split_overrides::apply(overridden, plan, &store.splits())
+            split_overrides::apply(overridden, plan, &store.splits_and_resets())
         })
     }
 

@@ -1,5 +1,6 @@
 //! Applies traffic splits to the configuration, as a pure function of the plan and the overrides.
 //!
+//! A split belongs to a route that lists groups, or to an upstream with groups and all of its users.
 //! A split applies only while the route has the groups and configured weights that it was issued
 //! for. Named groups may be reordered. The backends within a group may change, so that scaling a
 //! service does not undo a rollback. Inline groups are identified by position, so a split does not
@@ -12,14 +13,15 @@ use tidegate_base::common::{PoolKey, RuleName, stable_hash};
 use tidegate_cluster::overrides::{IssuedSplit, Split};
 use tidegate_config::Plan;
 use tidegate_proxy::RuleSpec;
-use tidegate_proxy::plan::http_plan::RouteAction;
+use tidegate_proxy::plan::GroupSource;
+use tidegate_proxy::plan::http_plan::{Group, RouteAction, RoutePlan};
 
 use crate::change::route_id::{RouteId, RouteName};
 use crate::change::route_table::{Fingerprints, Route, RouteTable};
 
-/// A view of a route with several groups in a [`RouteTable`].
+/// A view of a route or an upstream with several groups in a [`RouteTable`].
 pub(crate) struct SplitRoute<'a> {
-    /// `rule/route`.
+    /// `rule/route` or `upstream:NAME`.
     pub(crate) name: RuleName,
     pub(crate) groups: Vec<WeightedGroup<'a>>,
     /// False for a route from a saved layout. Its groups have weight 0.
@@ -28,6 +30,8 @@ pub(crate) struct SplitRoute<'a> {
 }
 
 pub(crate) struct WeightedGroup<'a> {
+    /// The key of the group's pool.
+    pub(crate) pool: &'a RuleName,
     /// `None` for inline backends.
     pub(crate) upstream: Option<&'a str>,
     /// The configured weight.
@@ -57,14 +61,51 @@ impl AsRef<RouteId> for SplitRoute<'_> {
 
 impl<'a> SplitRoute<'a> {
     pub(crate) fn all(table: &'a RouteTable) -> Vec<Self> {
-        table.routes.iter().filter_map(|route| Self::new(table, route)).collect()
+        let routes = table.routes.iter().filter(|route| route.upstream.is_none());
+        table.upstreams.values().chain(routes).filter_map(|route| Self::new(table, route)).collect()
+    }
+
+    /// The upstream or the routes that `text` names in a command. There is at least one.
+    ///
+    /// # Errors
+    /// `text` names nothing that can be split.
+    pub(crate) fn select(table: &'a RouteTable, text: &str) -> Result<Vec<Self>, String> {
+        let [upstream, name] = Self::stored_names(text);
+        let mut routes = Self::all(table);
+        match routes.iter().any(|route| route.name == upstream) {
+            true => routes.retain(|route| route.name == upstream),
+            false => routes.retain(|route| route.name == name || route.rule_name() == text),
+        }
+        if !routes.is_empty() {
+            return Ok(routes);
+        }
+        let is_named = |route: &&Route| {
+            let rest = route.reported_name.as_deref().and_then(|name| name.strip_prefix(text));
+            rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+        };
+        let used = table.routes.iter().filter(is_named).find_map(|route| route.upstream.as_ref());
+        Err(match used.and_then(|key| PoolKey::parse(&key.0).upstream_name()) {
+            Some(upstream) => format!(
+                "`{text}` uses the groups of the upstream `{upstream}`; run `tidegate split \
+                 {upstream}`, which applies to all of its users"
+            ),
+            None => format!(
+                "`{text}` is not a route with several `groups`, nor such an upstream; list those \
+                 with `tidegate split`"
+            ),
+        })
+    }
+
+    /// The names under which the split that a command calls `text` can be stored.
+    pub(crate) fn stored_names(text: &str) -> [RuleName; 2] {
+        [PoolKey::Upstream(text).to_name(), text.into()]
     }
 
     pub(crate) fn by_name(table: &'a RouteTable) -> BTreeMap<RuleName, Self> {
         Self::all(table).into_iter().map(|route| (route.name.clone(), route)).collect()
     }
 
-    /// Returns `None` unless `route` is an HTTP route with at least two groups.
+    /// Returns `None` unless `route` has a name and at least two groups.
     fn new(table: &'a RouteTable, route: &'a Route) -> Option<Self> {
         let Some(RouteName::Plain(name)) = &route.id.name else { return None };
         if route.pools.len() < 2 {
@@ -73,6 +114,7 @@ impl<'a> SplitRoute<'a> {
         let mut groups = Vec::new();
         for (index, pool) in route.pools.iter().enumerate() {
             groups.push(WeightedGroup {
+                pool,
                 upstream: PoolKey::parse_with_rules(&pool.0, |rule| {
                     rule == split_name(name, route).0
                 })
@@ -227,7 +269,7 @@ impl<'a> SplitRoute<'a> {
 }
 
 /// Returns `plan` with the weights of the `splits` that apply to `file_plan`, which is the same
-/// plan without backend overrides.
+/// plan without backend overrides. Resets count too, because each one starts a new deployment.
 pub(crate) fn apply<'a>(
     mut plan: Cow<'a, Plan>,
     file_plan: &Plan,
@@ -237,28 +279,80 @@ pub(crate) fn apply<'a>(
         return plan;
     }
     let table = RouteTable::of_split_routes(file_plan);
-    let mut by_route = HashMap::new();
+    let mut by_name = HashMap::new();
     for route in SplitRoute::all(&table) {
         if let Some(issued) = splits.get(&route.name) {
-            by_route.insert(route.name.clone(), route.weights(Some(&issued.split)));
+            let weights = route.weights(Some(&issued.split));
+            by_name.insert(route.name, (weights, issued.since_ms));
         }
     }
-    for rule in plan.to_mut().rules.iter_mut() {
-        for route in rule.http.iter_mut().flat_map(|http| &mut http.routes) {
-            let weights =
-                by_route.get(&PoolKey::route(&rule.name.0, route.action_owner()).to_name());
-            if let (Some(weights), RouteAction::Forward(groups)) = (weights, &mut route.action) {
+    for (index, rule) in file_plan.rules.iter().enumerate() {
+        let set = |name: Option<RuleName>, source: &mut GroupSource, groups: &mut [Group]| {
+            if let Some((weights, version)) = name.and_then(|name| by_name.get(&name)) {
                 groups.iter_mut().zip(weights).for_each(|(group, weight)| group.weight = *weight);
+                source.split_version = *version;
+            }
+        };
+        // Editing a rule copies it, so the rules without a split stay as they are.
+        if !split_names(rule).any(|name| by_name.contains_key(&name)) {
+            continue;
+        }
+        let edited = &mut plan.to_mut().rules[index];
+        for shared in edited.groups.values_mut() {
+            set(upstream_key(&shared.source), &mut shared.source, &mut shared.groups);
+        }
+        for route in edited.http.iter_mut().flat_map(|http| &mut http.routes) {
+            let name = owner_name(rule, route);
+            if let RouteAction::Forward(groups) = &mut route.action {
+                set(Some(name), &mut route.group_source, groups);
             }
         }
     }
     plan
 }
 
+/// The name of the upstream or route that lists the backends of `route`, and so owns its split.
+pub(crate) fn owner_name(rule: &RuleSpec, route: &RoutePlan) -> RuleName {
+    upstream_key(&route.group_source)
+        .unwrap_or_else(|| PoolKey::route(&rule.name.0, route.action_owner()).to_name())
+}
+
+pub(crate) fn upstream_key(source: &GroupSource) -> Option<RuleName> {
+    Some(PoolKey::Upstream(source.upstream.as_ref()?).to_name())
+}
+
+/// The names of the splits that can apply to `rule`.
+fn split_names(rule: &RuleSpec) -> impl Iterator<Item = RuleName> {
+    let routes = rule.http.iter().flat_map(|http| &http.routes);
+    let routes = routes.filter(|route| route.action.groups().len() > 1);
+    let of_rule = rule.groups.values().filter_map(|shared| upstream_key(&shared.source));
+    of_rule.chain(routes.map(|route| owner_name(rule, route)))
+}
+
 /// The weights of all groups of `rule`.
 pub(crate) fn group_weights(rule: &RuleSpec) -> impl Iterator<Item = u32> {
-    let routes = rule.http.iter().flat_map(|http| &http.routes);
-    routes.flat_map(|route| route.action.groups()).map(|group| group.weight)
+    rule.group_lists().flat_map(|(_, groups)| groups).map(|group| group.weight)
+}
+
+/// Whether the same splits have set the same weights in both versions of a rule.
+pub(crate) fn has_same_splits(left: &RuleSpec, right: &RuleSpec) -> bool {
+    let mut lists = left.group_lists().zip(right.group_lists());
+    group_weights(left).eq(group_weights(right)) && lists.all(|((one, _), (other, _))| one == other)
+}
+
+/// The note for a split of `name` with these `weights`, if it makes a cache mix several groups.
+pub(crate) fn cache_note(plan: &Plan, name: &RuleName, weights: &[u32]) -> &'static str {
+    let is_cached = plan.rules.iter().any(|rule| {
+        let Some(http) = &rule.http else { return false };
+        let default = rule.groups.get(&None).and_then(|shared| upstream_key(&shared.source));
+        let mut cached = http.routes.iter().filter(|route| route.options.cache.is_some());
+        http.options.cache.is_some() && default.as_ref() == Some(name)
+            || cached.any(|route| owner_name(rule, route) == *name)
+    });
+    if !is_cached || weights.iter().filter(|weight| **weight > 0).count() < 2 {
+        return "";
+    }
+    "\nwarning: the cache mixes the responses of these groups, so any client can get either version"
 }
 
 /// The note for `tidegate backend weight` if a pool that it changed is one of several groups.

@@ -240,6 +240,9 @@ fn services_of(rule: &Rule, pools: &mut PoolSummaries<'_>) -> Vec<Service> {
     let backends = pools.status(&rule.pool).backends;
     let by_name = group_by(&backends, |backend| &backend.name);
     let tls_services = tls_routes.filter_map(|(index, route)| {
+        if let Some(group) = PoolGroup::for_backends(rule, Some(index)) {
+            return Some(tls_service(rule, route, pools.availability(&group, "backend")?));
+        }
         let own_pool = rule.tls_pools.get(index).and_then(Option::as_ref);
         let state = match own_pool {
             Some(pool) if pool.plan().upstream.is_some() => {
@@ -265,8 +268,11 @@ fn services_of(rule: &Rule, pools: &mut PoolSummaries<'_>) -> Vec<Service> {
     let routed = rule.plan.pool.backends.iter().filter(|backend| backend.routed);
     let routed: HashSet<_> = routed.map(|backend| &backend.address).collect();
     let default = backends.iter().filter(|backend| !routed.contains(&backend.name));
-    let mut default = Availability::of_backends(rule.pool.plan(), &Vec::from_iter(default))
-        .or_else(|| pools.emptied(&rule.pool, |plan| !plan.routed));
+    let mut default = match PoolGroup::for_backends(rule, None) {
+        Some(group) => pools.availability(&group, "backend"),
+        None => Availability::of_backends(rule.pool.plan(), &Vec::from_iter(default))
+            .or_else(|| pools.emptied(&rule.pool, |plan| !plan.routed)),
+    };
     let (Some(http), Some(plan)) = (&rule.http, &rule.plan.http) else {
         services.extend(default.map(|state| default_service(rule, state)));
         return services;

@@ -162,7 +162,11 @@ fn select_backends(rule: &Rule, run: &DryRun, out: &mut Explanation) -> Result<(
     if is_kernel {
         params.filter = Some(&is_reachable);
     }
-    match backends::add_groups(rule, [(1, &**pool)], None, params, run, out) {
+    let pools = match rule.groups_of(selected) {
+        Some(groups) => groups.all().map(|(weight, pool)| (weight, &**pool)).collect(),
+        None => vec![(1, &**pool)],
+    };
+    match backends::add_groups(rule, pools, None, params, run, out) {
         Err(Reason::NotAuthorized) if is_kernel => Err(Reason::NoBackend),
         result => result,
     }

@@ -3,6 +3,7 @@
 pub mod auth_plan;
 pub mod cors;
 pub mod fair_by;
+mod groups;
 pub mod http_plan;
 pub mod jwt_plan;
 mod listen_range;
@@ -25,6 +26,7 @@ use tidegate_limits::{
 };
 use tidegate_net::tls::{CipherSuites, ServedPlan, TlsMode, TlsPlan};
 
+pub use self::groups::{GroupSource, UpstreamGroups};
 pub use self::listen_range::ListenRange;
 pub use self::nat_reach::{ClientFamilies, NatObstacle};
 pub use self::plaintext::{PlaintextAction, PlaintextPlan};
@@ -46,10 +48,12 @@ pub struct RuleSpec {
     pub keep_port: bool,
     /// Whether tidegate or the kernel carries the rule's traffic.
     pub forwarding: Forwarding,
-    /// Backends.
+    /// The default backends. If they have `groups`, this is the pool of the first group.
     pub pool: PoolPlan,
     /// The pool of each TLS route, by index. A route without one selects backends from `pool`.
     pub tls_pools: Vec<Option<Arc<PoolPlan>>>,
+    /// The groups of the default backends (`None`) and of each TLS route, if its upstream has any.
+    pub groups: BTreeMap<Option<usize>, UpstreamGroups>,
     /// Closes connections that transfer nothing in either direction for this long. Zero disables
     /// it.
     pub idle_timeout: Duration,
@@ -91,6 +95,17 @@ pub struct RuleSpec {
 }
 
 impl RuleSpec {
+    /// Whether the rule has backends for the clients that match no route.
+    pub fn has_default_backends(&self) -> bool {
+        !self.pool.backends.is_empty() || self.groups.contains_key(&None)
+    }
+
+    /// The pools of the default backends: one, or one for each group.
+    pub fn default_pools(&self) -> impl Iterator<Item = &PoolPlan> {
+        let others = self.groups.get(&None).into_iter().flat_map(|shared| &shared.groups[1..]);
+        std::iter::once(&self.pool).chain(others.map(|group| &*group.pool))
+    }
+
     /// Every address on which the rule listens, with or without TLS.
     pub fn all_listeners(&self) -> impl Iterator<Item = SocketAddr> {
         self.listen.iter().copied().chain(self.plaintext_listeners())
@@ -152,6 +167,7 @@ impl RuleSpec {
             RouteAction::Forward(groups) => &mut groups[..],
             RouteAction::Redirect { .. } | RouteAction::Respond { .. } => &mut [],
         });
+        let groups = groups.chain(self.groups.values_mut().flat_map(|shared| &mut shared.groups));
         let mut updated = HashMap::new();
         let route_pools = groups.map(|group| &mut group.pool).chain(mirror_pools);
         for pool in route_pools.chain(self.tls_pools.iter_mut().flatten()) {

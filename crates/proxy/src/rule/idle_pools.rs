@@ -25,9 +25,14 @@ impl IdlePools {
         let mut pools = HashMap::new();
         for (pool, role) in rules.flat_map(RuleSpec::pools_with_roles) {
             let traffic = match role {
-                PoolRole::Group { weight: 0, .. } => Traffic::Nothing,
+                PoolRole::Group { weight: 0, .. } | PoolRole::UpstreamGroup { weight: 0, .. } => {
+                    Traffic::Nothing
+                }
                 PoolRole::Mirror => Traffic::Copies,
-                PoolRole::Default | PoolRole::TlsRoute | PoolRole::Group { .. } => Traffic::Clients,
+                PoolRole::Default
+                | PoolRole::TlsRoute
+                | PoolRole::Group { .. }
+                | PoolRole::UpstreamGroup { .. } => Traffic::Clients,
             };
             let greatest = pools.entry(pool.rule.clone()).or_insert(traffic);
             *greatest = traffic.max(*greatest);

@@ -3,7 +3,7 @@
 pub(crate) mod idle_pools;
 pub(crate) mod pool_uses;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -25,7 +25,7 @@ use crate::otlp::Tracer;
 use crate::plan::RuleSpec;
 use crate::plan::http_plan::RouteLog;
 use crate::stats::RuleStats;
-use crate::upstream::Pool;
+use crate::upstream::{Groups, Pool};
 
 /// A rule with its runtime state. A TCP connection keeps the rule under which it was accepted.
 // The alignment keeps the reference count, which all workers write, off the fields' cache lines.
@@ -33,10 +33,12 @@ use crate::upstream::Pool;
 pub struct Rule {
     /// The rule's configuration, shared with the node's plan.
     pub plan: Arc<RuleSpec>,
-    /// Backends.
+    /// The default backends. If they have `groups`, this is the pool of the first group.
     pub pool: Arc<Pool>,
     /// The pool of each TLS route, by index. A route without one selects backends from `pool`.
     pub tls_pools: Vec<Option<Arc<Pool>>>,
+    /// The groups of the default backends (`None`) and of each TLS route, if its upstream has any.
+    pub groups: BTreeMap<Option<usize>, Groups>,
     /// The IP allow and deny lists.
     pub access: Access,
     /// The limits on concurrent connections, if any.
@@ -82,11 +84,23 @@ impl Rule {
         pools.find(|(candidate, _)| std::ptr::eq(*candidate, route))?.1.as_ref()
     }
 
+    /// The groups of the TLS route `route`, or else of the default backends.
+    pub(crate) fn groups_of(&self, route: Option<&TlsRoute>) -> Option<&Groups> {
+        if self.groups.is_empty() {
+            return None;
+        }
+        let Some(route) = route else { return self.groups.get(&None) };
+        let mut routes = self.tls.as_ref()?.routes.iter();
+        self.groups.get(&Some(routes.position(|candidate| std::ptr::eq(candidate, route))?))
+    }
+
     /// The pools of the rule, its routes and their mirrors. An upstream appears once for each use.
     pub fn pool_uses(&self) -> impl Iterator<Item = &Arc<Pool>> {
         let routes = self.http.iter().flat_map(|http| http.routes());
         let route_pools = routes.flat_map(|route| route.parts.all_pools());
-        [&self.pool].into_iter().chain(self.tls_pools.iter().flatten()).chain(route_pools)
+        let groups = self.groups.values().flat_map(Groups::all).map(|(_, pool)| pool);
+        let own = [&self.pool].into_iter().chain(groups);
+        own.chain(self.tls_pools.iter().flatten()).chain(route_pools)
     }
 
     /// Whether the rule has a listener for connections with `scheme`.
@@ -128,6 +142,11 @@ impl Rule {
             && self.accepts_proxy_protocol_of(previous)
             && (previous.forwards_client_cert() || !self.forwards_client_cert())
             && client_requirements(&self.plan) == client_requirements(&previous.plan)
+    }
+
+    /// Whether this rule can take a TCP connection that has finished its handshake under `previous`.
+    pub(crate) fn can_continue(&self, previous: &Rule) -> bool {
+        self.http.is_none() && self.plan.tls == previous.plan.tls
     }
 
     /// Whether backends receive the client's certificate in a header.

@@ -1,10 +1,10 @@
 //! Lists the places in which a rule uses a pool.
 
 use std::collections::HashSet;
-use std::iter;
+use std::sync::Arc;
 
-use crate::plan::RuleSpec;
-use crate::plan::http_plan::RoutePlan;
+use crate::plan::http_plan::{Group, RoutePlan};
+use crate::plan::{GroupSource, RuleSpec};
 use crate::upstream::PoolPlan;
 
 /// What a rule uses a pool for.
@@ -23,6 +23,13 @@ pub enum PoolRole<'a> {
         /// The group's share of the route's requests.
         weight: u32,
     },
+    /// A group of the upstream that serves as the default backends, or as those of a TLS route.
+    UpstreamGroup {
+        /// Whether a TLS route uses the upstream.
+        is_tls_route: bool,
+        /// The group's share of the traffic.
+        weight: u32,
+    },
     /// The target of a mirror.
     Mirror,
 }
@@ -31,13 +38,38 @@ impl RuleSpec {
     /// The pools of the rule, its routes and their mirrors, in that order. An upstream appears once
     /// for each use.
     pub fn pools_with_roles(&self) -> impl Iterator<Item = (&PoolPlan, PoolRole<'_>)> {
-        let tls_pools = self.tls_pools.iter().filter_map(Option::as_deref);
+        let default = Some((&self.pool, PoolRole::Default));
+        let default = if self.groups.contains_key(&None) { None } else { default };
+        let shared = self.groups.iter().flat_map(|(tls_route, shared)| {
+            let is_tls_route = tls_route.is_some();
+            shared.groups.iter().map(move |group| {
+                (&*group.pool, PoolRole::UpstreamGroup { is_tls_route, weight: group.weight })
+            })
+        });
+        let tls_pools = self.tls_pools.iter().enumerate();
+        let tls_pools = tls_pools
+            .filter(|(index, _)| !self.groups.contains_key(&Some(*index)))
+            .filter_map(|(_, pool)| pool.as_deref());
         let routes = self.http.iter().flat_map(|http| &http.routes);
         let mirrors = self.http.iter().flat_map(|http| http.mirrors.values());
-        iter::once((&self.pool, PoolRole::Default))
+        default
+            .into_iter()
+            .chain(shared)
             .chain(tls_pools.map(|pool| (pool, PoolRole::TlsRoute)))
             .chain(routes.flat_map(group_pools))
             .chain(mirrors.map(|mirror| (&*mirror.pool, PoolRole::Mirror)))
+    }
+
+    /// The groups of the default backends and TLS routes that have any, and of each HTTP route.
+    pub fn group_lists(&self) -> impl Iterator<Item = (&GroupSource, &[Group])> {
+        let of_rule = self.groups.values().map(|shared| (&shared.source, &shared.groups[..]));
+        let routes = self.http.iter().flat_map(|http| &http.routes);
+        of_rule.chain(routes.map(|route| (&route.group_source, route.action.groups())))
+    }
+
+    /// The name and the groups of each upstream with groups, once for each use.
+    pub fn upstream_groups(&self) -> impl Iterator<Item = (&Arc<str>, &[Group])> {
+        self.group_lists().filter_map(|(source, groups)| Some((source.upstream.as_ref()?, groups)))
     }
 
     /// Like [`RuleSpec::pools_with_roles`], without the roles.

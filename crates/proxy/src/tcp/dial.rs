@@ -3,6 +3,7 @@
 
 use std::pin::pin;
 use std::ptr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tidegate_base::common::{BackendSocket, Endpoint};
@@ -17,8 +18,8 @@ use crate::outcome::Outcome;
 use crate::session_record::SessionRecord;
 use crate::survey::live_connection::Activity;
 use crate::upstream::{
-    BackendFilter, DialError, Dialed, Lease, Opening, Preamble, QueueEntry, Sample, WaitContext,
-    WaitingDialError,
+    BackendFilter, DialError, Dialed, Lease, Opening, Pool, Preamble, QueueEntry, Sample,
+    WaitContext, WaitingDialError,
 };
 
 impl Authenticated {
@@ -29,6 +30,13 @@ impl Authenticated {
         record: &mut SessionRecord,
     ) -> Result<Connected, PendingClose> {
         let age_before_dial = record.age();
+        // A split may have changed the weights during the handshake.
+        if !record.rule.groups.is_empty()
+            && let Some(rule) = record.reloaded_rule(&record.rule)
+            && rule.can_continue(&record.rule)
+        {
+            record.rule = rule;
+        }
         let pool = self.pool(record);
         pool.retry_budget().count_request_batched(record.listener.worker.index, record.dialed_at());
         // A queued client must not occupy a handshake slot. The queue has its own bound.
@@ -166,6 +174,7 @@ impl Authenticated {
             && self.admitted.client.peeked.is_empty()
             && record.rule.plan.pool.send_proxy.is_none()
             && !record.rule.plan.keep_port
+            && record.rule.groups.is_empty()
             && !record.is_health_check
     }
 
@@ -187,10 +196,35 @@ impl Authenticated {
         }
     }
 
-    /// Dials among the backends that the client's route and identity allow. The backend first
-    /// receives the PROXY header, then the bytes that were read ahead.
+    /// Dials among the backends that the client's route and identity allow. If the client's group
+    /// accepts no connection, the other groups with a weight are tried.
     async fn dial_allowed_backends(
         &self,
+        record: &SessionRecord,
+        mut entry: Option<Box<QueueEntry>>,
+    ) -> Result<Dialed, WaitingDialError> {
+        let (mut pool, mut tried, mut first_error) = (self.pool(record), Vec::new(), None);
+        loop {
+            let error = match self.dial_pool(pool, record, entry.take()).await {
+                Err(error @ (WaitingDialError::Failed(_) | WaitingDialError::Unreachable(..))) => {
+                    first_error.unwrap_or(error)
+                }
+                dialed => return dialed,
+            };
+            let Some(groups) = record.rule.groups_of(self.route(record)) else { return Err(error) };
+            tried.push(Arc::clone(pool));
+            match groups.pick_for_client(self.admitted.client.address, &tried) {
+                Some(next) => (pool, first_error) = (next, Some(error)),
+                None => return Err(error),
+            }
+        }
+    }
+
+    /// Dials among the allowed backends of `pool`. The backend first receives the PROXY header, then
+    /// the bytes that were read ahead.
+    async fn dial_pool(
+        &self,
+        pool: &Arc<Pool>,
         record: &SessionRecord,
         entry: Option<Box<QueueEntry>>,
     ) -> Result<Dialed, WaitingDialError> {
@@ -210,7 +244,6 @@ impl Authenticated {
         };
         let filter: Option<BackendFilter<'_>> =
             if has_routes || rule.authorization.is_some() { Some(&is_allowed) } else { None };
-        let pool = self.pool(record);
         let dialed: Result<_, WaitingDialError> = if rule.plan.keep_port {
             let local = client.peer.0.stream.local_addr().unwrap_or(record.listener.address.0);
             // Boxed, so that it does not enlarge the dial future of other rules.

@@ -11,13 +11,14 @@ use std::time::Duration;
 use tidegate_base::common::{ListenAddr, time};
 use tidegate_limits::Permit;
 
+use super::backends::{RuleBackends, pool_of};
 use super::clock::{Clock, Timestamp};
 use super::flow::{FlowRecord, Limits, Traffic};
 use crate::plan::{BalanceEach, UdpPlan};
 use crate::rule::{Rule, Snapshot};
 use crate::stats::Shard;
 use crate::stats::udp::{DatagramCounts, DropReason};
-use crate::upstream::{DialError, FlowBackend, FlowBackends};
+use crate::upstream::{DialError, FlowBackend};
 use crate::worker::context::WorkerContext;
 
 pub(super) struct RuleContext {
@@ -27,7 +28,7 @@ pub(super) struct RuleContext {
     /// The listener's rule, or its last rule if a reload has removed it.
     pub(super) rule: Arc<Rule>,
     pub(super) plan: UdpPlan,
-    pub(super) backends: FlowBackends,
+    pub(super) backends: RuleBackends,
     /// Incremented when the rule or its backends change.
     pub(super) version: u32,
     /// The version in which the rule last changed.
@@ -40,7 +41,7 @@ pub(super) struct RuleContext {
 struct CommittedRule {
     rule: Arc<Rule>,
     plan: UdpPlan,
-    backends: FlowBackends,
+    backends: RuleBackends,
     replaced_at: Timestamp,
 }
 
@@ -49,7 +50,7 @@ struct CommittedRule {
 pub(super) struct FlowRule<'a> {
     pub(super) rule: &'a Rule,
     pub(super) plan: &'a UdpPlan,
-    pub(super) backends: &'a FlowBackends,
+    pub(super) backends: &'a RuleBackends,
 }
 
 impl RuleContext {
@@ -62,7 +63,7 @@ impl RuleContext {
             address,
             snapshot,
             plan: rule.plan.udp.unwrap_or_default(),
-            backends: FlowBackends::new(&rule.pool),
+            backends: RuleBackends::new(&rule),
             rule,
             version: 1,
             rule_version: 1,
@@ -86,7 +87,7 @@ impl RuleContext {
                     self.committed = Some(CommittedRule {
                         rule: Arc::clone(&self.rule),
                         plan: self.plan,
-                        backends: FlowBackends::new(&self.rule.pool),
+                        backends: RuleBackends::new(&self.rule),
                         replaced_at: self.clock.now,
                     });
                 }
@@ -101,8 +102,8 @@ impl RuleContext {
             self.version += 1;
             self.rule_version = self.version;
         }
-        if !self.backends.is_current(&self.rule.pool) {
-            self.backends = FlowBackends::new(&self.rule.pool);
+        if !self.backends.is_current(&self.rule) {
+            self.backends = RuleBackends::new(&self.rule);
             self.version += 1;
         }
         previous
@@ -142,7 +143,7 @@ impl RuleContext {
         if !self.affects_health(flow, backend) {
             return backend.connect_error(error);
         }
-        self.rule_of(flow).rule.pool.report_unreachable(backend, error)
+        pool_of(self.rule_of(flow).rule, backend).report_unreachable(backend, error)
     }
 
     /// The idle timeout of all flows. While a reload can still be rolled back, the longer of the

@@ -25,6 +25,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::worker::context::WorkerContext;
 
+mod backends;
 mod clock;
 mod context;
 mod exported;

@@ -68,7 +68,11 @@ impl FlowLog {
             request: None,
             shadow_limits: record.is_shadow_rejected.then(|| Box::from(&*rule.plan.name.0)),
             names: BackendNames {
-                upstream: rule.pool.plan().upstream.clone(),
+                upstream: match backend {
+                    Some(backend) => backend.upstream().cloned(),
+                    None if rule.groups.is_empty() => rule.pool.plan().upstream.clone(),
+                    None => None,
+                },
                 backend: backend.and_then(FlowBackend::name),
             },
             added_fields: connection_fields(&context.snapshot.log_options, record.client(), None),

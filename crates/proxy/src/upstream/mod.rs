@@ -36,6 +36,7 @@ mod connections;
 mod deps;
 mod dial;
 mod error;
+mod groups;
 mod health_checks;
 #[cfg(feature = "node")]
 mod inherited;
@@ -68,6 +69,7 @@ pub use dial::Dialed;
 #[cfg(feature = "node")]
 pub(crate) use dial::{forwarded::AttemptResult, keep_port::Reached};
 pub use error::DialError;
+pub use groups::Groups;
 pub use health_checks::checker::Checker;
 #[cfg(feature = "node")]
 pub use inherited::InheritedLoad;

@@ -16,6 +16,19 @@ use crate::validate::route_context::RouteContext;
 
 const MIN_SIZE: u64 = 1 << 20;
 
+/// Warns if several of the cached `groups` have a weight. `tidegate split` gives the same warning.
+pub(in crate::validate) fn warn_if_cache_mixes(
+    groups: &[Group],
+    field: &str,
+    diagnostics: &mut Diagnostics<'_>,
+) {
+    if groups.iter().filter(|group| group.weight > 0).count() > 1 {
+        let message = "the cache mixes the responses of the route's `groups`: all clients get the \
+                       version that was stored first, whatever the weights";
+        diagnostics.warn(field, message, "write `cache: false` on this route");
+    }
+}
+
 /// The settings of a rule that affect the caching of all its routes.
 pub(super) struct CacheContext {
     pub(super) max_size: u64,
@@ -113,12 +126,7 @@ impl CacheContext {
             context.path.to_owned()
         };
         let settings = self.settings(config, restrictions, &field, diagnostics)?;
-        // A group with weight 0 counts too, because `tidegate split` can give it a share.
-        if groups.len() > 1 {
-            let message = "the cache mixes the responses of the route's `groups`: all clients get the \
-                           version that was stored first, whatever the weights";
-            diagnostics.warn(&field, message, "write `cache: false` on this route");
-        }
+        warn_if_cache_mixes(groups, &field, diagnostics);
         Some(settings)
     }
 

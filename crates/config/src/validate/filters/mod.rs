@@ -22,6 +22,7 @@ mod rewrites;
 mod shadowing;
 mod site_overlaps;
 
+pub(super) use self::cache::warn_if_cache_mixes;
 use std::sync::Arc;
 
 use tidegate_http::balancing::hash_by::HashBy;

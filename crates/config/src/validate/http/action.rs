@@ -208,7 +208,12 @@ fn backend_groups(
     let mut groups = Vec::with_capacity(config.groups.as_ref().map_or(1, Vec::len));
     let mut upstream_names = HashSet::new();
     for (weight, upstream, backends, path) in sources {
-        if let Some(name) = upstream {
+        if let Some(name) = upstream
+            && path == context.path
+        {
+            let resolved = upstreams::resolve_groups(name, &path, &pool, uses_hashing, diagnostics);
+            groups.extend(resolved.into_iter().flat_map(|resolved| resolved.groups));
+        } else if let Some(name) = upstream {
             if !upstream_names.insert(name) {
                 let message = format!("`{name}` appears twice in this route");
                 diagnostics.error(
@@ -240,7 +245,8 @@ fn check_groups(
     if route.groups.as_ref().is_some_and(Vec::is_empty) {
         diagnostics.error(&context.field("groups"), "the list is empty", "add at least one item");
     }
-    if !groups.is_empty() && groups.iter().all(|group| group.weight == 0) {
+    if route.groups.is_some() && !groups.is_empty() && groups.iter().all(|group| group.weight == 0)
+    {
         let message = "every weight is 0, so no group receives requests";
         diagnostics.error(&context.field("groups"), message, "set at least one weight above 0");
     }

@@ -129,6 +129,7 @@ pub(in crate::validate) fn serving_upstreams(file: &File) -> HashSet<&str> {
             }
         }
     }
+    file.add_grouped_upstreams(&mut names);
     names
 }
 
@@ -222,6 +223,11 @@ fn upstream_pool(
     site: &Site<'_>,
     diagnostics: &mut Diagnostics<'_>,
 ) -> Option<Arc<PoolPlan>> {
+    if upstreams::has_groups(name, diagnostics) {
+        let message = format!("{} has `groups`, which a mirror cannot use", quote(name));
+        diagnostics.error(&format!("{path}.upstream"), message, "name an upstream with `backends`");
+        return None;
+    }
     // `upstreams::resolve` reports an unknown name.
     if site.file.serving_upstreams.contains(name) && diagnostics.upstreams.contains_key(name) {
         let message = format!(

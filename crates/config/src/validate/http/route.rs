@@ -4,6 +4,7 @@ use tidegate_http::uri::path::replace_prefix;
 use tidegate_limits::request_limits::MAX_REQUEST_LIMITS;
 use tidegate_limits::{AuthorizationPlan, Rates};
 use tidegate_proxy::HttpRule;
+use tidegate_proxy::plan::GroupSource;
 use tidegate_proxy::plan::http_plan::{ParentLink, PathMatch, RouteAction, RouteMatch, RoutePlan};
 
 use super::action::{PoolSettings, has_action, inherited_action, route_action};
@@ -14,7 +15,7 @@ use crate::file;
 use crate::validate::context::RuleContext;
 use crate::validate::filters::{self, FilterInputs};
 use crate::validate::limits::quotas;
-use crate::validate::pool::settings;
+use crate::validate::pool::{settings, upstreams};
 use crate::validate::route_context::RouteContext;
 use crate::validate::{Diagnostics, access_log, authorization, limits};
 
@@ -33,6 +34,13 @@ pub(super) fn plan(
             inherited_action(&parent.action, &pool, route, diagnostics)
         }
         _ => route_action(&pool, route, diagnostics),
+    };
+    let group_source = match (route.parent_plan(), config.upstream.as_deref()) {
+        (Some(parent), _) if shares_action => parent.group_source.clone(),
+        (_, Some(name)) if upstreams::has_groups(name, diagnostics) => {
+            GroupSource { upstream: Some(name.into()), split_version: 0 }
+        }
+        _ => GroupSource::default(),
     };
     let mut matches = route_match(&config.matches, &context.field("match"), diagnostics);
     let mut rewrite = None;
@@ -66,6 +74,7 @@ pub(super) fn plan(
         rewrite: filters::rewrite(config, &matches, context, diagnostics).or(rewrite),
         matches,
         action,
+        group_source,
         strip_prefix,
         rewrite_prefix,
         request_headers,

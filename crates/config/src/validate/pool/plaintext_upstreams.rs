@@ -41,6 +41,10 @@ pub(in crate::validate) fn check(
         let Some(config) = &file.rules[*i] else { continue };
         let (path, rule_tls) = (format!("rules[{i}]"), config.backend_tls.as_ref());
         if rule_tls.is_some_and(|tls| tls.enabled) {
+            // The pool of the first group then stands alone, and is checked below.
+            rule.groups.retain(|_, shared| {
+                shared.groups.iter().filter(|group| is_rejected(&group.pool, &path)).count() == 0
+            });
             if is_rejected(&rule.pool, &path) {
                 rule.pool = PoolPlan::new(rule.name.clone());
             }

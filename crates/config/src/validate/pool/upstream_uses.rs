@@ -54,7 +54,7 @@ pub(in crate::validate) fn check(
         if let Some(uses) = uses.get(&upstream.plan.rule) {
             check_shared_health_check(&upstream.plan, &upstream.path, uses, diagnostics);
         }
-        if upstream.uses.is_empty() {
+        if !upstream.is_used {
             let message = format!("no rule or route uses {}, so it is not started", quote(name));
             let hint = format!("write `upstream: {name}` in a rule or route, or remove it");
             diagnostics.warn(&format!("{}.name", upstream.path), message, hint);

@@ -1,17 +1,19 @@
 //! Validates `upstreams:`, and resolves the references to it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use tidegate_base::balance::Policy;
 use tidegate_base::common::PoolKey;
 use tidegate_limits::Rates;
 use tidegate_net::TcpOptions;
+use tidegate_proxy::plan::http_plan::Group;
+use tidegate_proxy::plan::{GroupSource, UpstreamGroups};
 use tidegate_proxy::upstream::PoolPlan;
 
 use super::{backends, settings};
 use crate::error::quote;
-use crate::file::{self, File};
+use crate::file::{self, File, Upstream, UpstreamGroup};
 use crate::schema_check::nearest;
 use crate::validate::context::RuleContext;
 use crate::validate::{Diagnostics, limits, pool};
@@ -29,9 +31,14 @@ pub(in crate::validate) struct Definition {
     pub(in crate::validate) path: String,
     /// The position in `upstreams`.
     pub(super) index: usize,
+    /// It has no backends if the upstream has `groups`.
     pub(in crate::validate) plan: PoolPlan,
+    /// The weight and the upstream of each group.
+    groups: Option<Vec<(u32, Arc<str>)>>,
+    /// Whether any rule or route names the upstream, directly or through `groups`.
+    pub(super) is_used: bool,
     /// One plan for each distinct way in which rules and routes use the upstream.
-    pub(super) uses: Vec<Arc<PoolPlan>>,
+    uses: Vec<Arc<PoolPlan>>,
 }
 
 /// Validates the upstreams of `file` and makes them available to [`resolve`]. Returns their names.
@@ -59,15 +66,62 @@ pub(in crate::validate) fn define(
             path: &path,
             clustered,
         };
-        let plan =
-            PoolPlan { upstream: Some(Arc::clone(&name)), ..plan(context, tcp, diagnostics) };
+        let (plan, groups) = match upstream.groups {
+            Some(_) => (PoolPlan::new(key.clone()), Some(Vec::new())),
+            None => (plan(context, tcp, diagnostics), None),
+        };
+        let plan = PoolPlan { upstream: Some(Arc::clone(&name)), ..plan };
         diagnostics.upstreams.insert(
             Arc::clone(&name),
-            Box::new(Definition { path, index: i, plan, uses: Vec::new() }),
+            Box::new(Definition { path, index: i, plan, groups, is_used: false, uses: Vec::new() }),
         );
         names.push(name);
     }
+    // A group can name an upstream that comes later in the file.
+    for name in &names {
+        let Definition { path, index, .. } = &*diagnostics.upstreams[name];
+        let Some(upstream @ file::Upstream { groups: Some(_), .. }) = &file.upstreams[*index]
+        else {
+            continue;
+        };
+        let groups = check_groups(upstream, &path.clone(), diagnostics);
+        diagnostics.upstreams.entry(Arc::clone(name)).and_modify(|it| it.groups = Some(groups));
+    }
     names
+}
+
+/// Whether `name` is an upstream with `groups`.
+pub(in crate::validate) fn has_groups(name: &str, diagnostics: &Diagnostics<'_>) -> bool {
+    diagnostics.upstreams.get(name).is_some_and(|upstream| upstream.groups.is_some())
+}
+
+/// Like [`resolve`], but also for an upstream with `groups`. Any other upstream is returned as one
+/// group, without a name in its source. Returns `None` after an error.
+pub(in crate::validate) fn resolve_groups(
+    name: &str,
+    path: &str,
+    inline: &PoolPlan,
+    uses_hashing: bool,
+    diagnostics: &mut Diagnostics<'_>,
+) -> Option<UpstreamGroups> {
+    let Some(Definition { plan, groups: Some(members), is_used, .. }) =
+        diagnostics.upstreams.get_mut(name).map(Box::as_mut)
+    else {
+        let groups = vec![Group {
+            weight: 1,
+            pool: resolve(name, path, inline, uses_hashing, diagnostics)?,
+        }];
+        return Some(UpstreamGroups { source: GroupSource::default(), groups });
+    };
+    *is_used = true;
+    let source = GroupSource { upstream: plan.upstream.clone(), split_version: 0 };
+    let mut groups = Vec::new();
+    for (weight, member) in members.clone() {
+        let pool = diagnostics.upstreams.get_mut(&member)?.variant(inline, uses_hashing);
+        groups.push(Group { weight, pool });
+    }
+    check_no_backends(path, diagnostics);
+    if groups.is_empty() { None } else { Some(UpstreamGroups { source, groups }) }
 }
 
 /// Returns the plan of the upstream `name` for the rule, route or group at `path`. The HTTP version
@@ -80,25 +134,46 @@ pub(in crate::validate) fn resolve(
     diagnostics: &mut Diagnostics<'_>,
 ) -> Option<Arc<PoolPlan>> {
     let field = format!("{path}.upstream");
-    if diagnostics.positions.has(&format!("{path}.backends")) {
-        let hint = "keep one of them, and list shared backends in the upstream";
-        diagnostics.error(&field, "cannot be combined with `backends`", hint);
+    check_no_backends(path, diagnostics);
+    match diagnostics.upstreams.get_mut(name) {
+        Some(upstream) if upstream.groups.is_none() => {
+            return Some(upstream.variant(inline, uses_hashing));
+        }
+        Some(_) => report_nesting(name, &field, diagnostics),
+        None => report_unknown(name, &field, diagnostics),
     }
-    let Some(Definition { plan, uses, .. }) = diagnostics.upstreams.get_mut(name).map(Box::as_mut)
-    else {
-        report_unknown(name, &field, diagnostics);
-        return None;
-    };
-    let (policy, hash_factor) =
-        if uses_hashing { (Policy::ConsistentHash, None) } else { (plan.policy, plan.hash_factor) };
-    let PoolPlan { protocol, send_proxy, .. } = *inline;
-    if let Some(existing) =
-        uses.iter().find(|plan| plan.variant_key() == (policy, hash_factor, protocol, send_proxy))
-    {
-        return Some(Arc::clone(existing));
+    None
+}
+
+impl Definition {
+    /// The plan for one use of the upstream. See [`resolve`].
+    fn variant(&mut self, inline: &PoolPlan, uses_hashing: bool) -> Arc<PoolPlan> {
+        self.is_used = true;
+        let Definition { plan, uses, .. } = self;
+        let (policy, hash_factor) = if uses_hashing {
+            (Policy::ConsistentHash, None)
+        } else {
+            (plan.policy, plan.hash_factor)
+        };
+        let PoolPlan { protocol, send_proxy, .. } = *inline;
+        if let Some(existing) = uses
+            .iter()
+            .find(|plan| plan.variant_key() == (policy, hash_factor, protocol, send_proxy))
+        {
+            return Arc::clone(existing);
+        }
+        let variant =
+            Arc::new(PoolPlan { policy, hash_factor, protocol, send_proxy, ..plan.clone() });
+        uses.push(Arc::clone(&variant));
+        variant
     }
-    uses.push(Arc::new(PoolPlan { policy, hash_factor, protocol, send_proxy, ..plan.clone() }));
-    uses.last().cloned()
+}
+
+/// The pools of a rule, as [`tidegate_proxy::RuleSpec`] has them.
+pub(in crate::validate) struct RulePools {
+    pub(in crate::validate) pool: PoolPlan,
+    pub(in crate::validate) tls_pools: Vec<Option<Arc<PoolPlan>>>,
+    pub(in crate::validate) groups: BTreeMap<Option<usize>, UpstreamGroups>,
 }
 
 /// Returns the rule's own pool, and the pools of its TLS routes. `inline` has the inline backends
@@ -109,29 +184,37 @@ pub(in crate::validate) fn rule_pools(
     uses_hashing: bool,
     context: RuleContext<'_>,
     diagnostics: &mut Diagnostics<'_>,
-) -> (PoolPlan, Vec<Option<Arc<PoolPlan>>>) {
-    let upstream = match &context.rule.upstream {
-        Some(name) => resolve(name, context.path, &inline, uses_hashing, diagnostics),
-        None => None,
+) -> RulePools {
+    let mut groups = BTreeMap::new();
+    let mut first_pool = |tls_route: Option<usize>, name: Option<&str>, path: &str| {
+        let resolved = resolve_groups(name?, path, &inline, uses_hashing, diagnostics)?;
+        let first = Arc::clone(&resolved.groups[0].pool);
+        if resolved.source.upstream.is_some() {
+            groups.insert(tls_route, resolved);
+        }
+        Some(first)
     };
+    let upstream = first_pool(None, context.rule.upstream.as_deref(), context.path);
     // Inline backends of TLS routes must not join the rule's upstream.
     let routed = if upstream.is_some() { Some(Arc::new(inline.clone())) } else { None };
     let mut tls_pools = Vec::new();
     for (i, route) in context.rule.tls.iter().flat_map(|tls| &tls.routes).enumerate() {
         let Some(route) = route else { continue };
         let path = context.field(&format!("tls.routes[{i}]"));
-        if let Some(name) = &route.upstream
-            && let Some(pool) = resolve(name, &path, &inline, uses_hashing, diagnostics)
-        {
-            tls_pools.push(Some(pool));
-        } else {
-            tls_pools.push(routed.clone());
-        }
+        let pool = first_pool(Some(tls_pools.len()), route.upstream.as_deref(), &path);
+        tls_pools.push(pool.or_else(|| routed.clone()));
     }
     if tls_pools.iter().all(Option::is_none) {
         tls_pools = Vec::new();
     }
-    (upstream.map_or(inline, Arc::unwrap_or_clone), tls_pools)
+    RulePools { pool: upstream.map_or(inline, Arc::unwrap_or_clone), tls_pools, groups }
+}
+
+fn check_no_backends(path: &str, diagnostics: &mut Diagnostics<'_>) {
+    if diagnostics.positions.has(&format!("{path}.backends")) {
+        let hint = "keep one of them, and list shared backends in the upstream";
+        diagnostics.error(&format!("{path}.upstream"), "cannot be combined with `backends`", hint);
+    }
 }
 
 /// Builds the pool of an upstream. `context.rule` is the upstream converted to a rule, so that both
@@ -161,4 +244,48 @@ fn report_unknown(name: &str, field: &str, diagnostics: &mut Diagnostics<'_>) {
         None => "define it in the top-level `upstreams` list".to_owned(),
     };
     diagnostics.error(field, format!("there is no upstream named {}", quote(name)), hint);
+}
+
+/// Checks the upstream at `path`, which has `groups`. Returns the weight and the upstream of each
+/// valid group. All upstreams must be defined.
+fn check_groups(
+    upstream: &Upstream,
+    path: &str,
+    diagnostics: &mut Diagnostics<'_>,
+) -> Vec<(u32, Arc<str>)> {
+    for key in Upstream::KEYS.iter().filter(|key| !["name", "groups"].contains(&key.name)) {
+        let field = format!("{path}.{}", key.name);
+        if diagnostics.positions.has(&field) {
+            let hint = "move it to the upstreams that `groups` lists";
+            diagnostics.error(&field, "cannot be combined with `groups`", hint);
+        }
+    }
+    let (mut groups, mut names) = (Vec::new(), HashSet::new());
+    for (i, group) in upstream.groups.iter().flatten().enumerate() {
+        let Some(UpstreamGroup { upstream: Some(name), weight }) = group else { continue };
+        let field = format!("{path}.groups[{i}].upstream");
+        if !diagnostics.upstreams.contains_key(name.as_str()) {
+            report_unknown(name, &field, diagnostics);
+        } else if has_groups(name, diagnostics) {
+            report_nesting(name, &field, diagnostics);
+        } else if !names.insert(name) {
+            let message = format!("{} appears twice in this upstream", quote(name));
+            diagnostics.error(&field, message, "keep one, and add the weights");
+        } else {
+            groups.push((*weight, name.as_str().into()));
+        }
+    }
+    let is_complete = upstream.groups.as_ref().is_some_and(|all| all.len() == groups.len());
+    if is_complete && !groups.is_empty() && groups.iter().all(|(weight, _)| *weight == 0) {
+        let message = "every weight is 0, so no group receives traffic";
+        diagnostics.error(&format!("{path}.groups"), message, "set at least one weight above 0");
+    }
+    groups
+}
+
+/// Reports that the group at `field` names an upstream that has groups too.
+fn report_nesting(name: &str, field: &str, diagnostics: &mut Diagnostics<'_>) {
+    let message = format!("{} has `groups` itself, and groups cannot be nested", quote(name));
+    let hint = "name an upstream with `backends`, or use this upstream in place of the whole list";
+    diagnostics.error(field, message, hint);
 }

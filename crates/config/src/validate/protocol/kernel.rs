@@ -33,6 +33,11 @@ pub(in crate::validate) fn check(
         if is_kernel(rule) {
             rejected.collect(&restrictions, &written["rules"][*i], &path, false, diagnostics);
             check_addresses(file, rule, spec, &path, diagnostics);
+            if spec.groups.contains_key(&None) {
+                let message = "has `groups`, which `forwarding: kernel` does not support";
+                let hint = "name an upstream with `backends`, or remove `forwarding`";
+                diagnostics.error(&format!("{path}.upstream"), message, hint);
+            }
         } else if rule.preserve_client_ip
             && !diagnostics.positions.is_rejected(&format!("{path}.forwarding"))
         {

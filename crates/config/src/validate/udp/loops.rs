@@ -75,7 +75,7 @@ fn hops<'a>(rules: &'a [(usize, RuleSpec)], local_ips: &[IpAddr]) -> Vec<Vec<Hop
         if rule.udp.is_none() {
             continue;
         }
-        for backend in &rule.pool.backends {
+        for backend in rule.default_pools().flat_map(|pool| &pool.backends) {
             // The direct loops that all protocols share already have an error.
             if let Some(address) = backend.address.literal()
                 && rule.listen.iter().any(|listen| is_loop(*listen, address))

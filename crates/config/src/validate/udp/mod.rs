@@ -68,7 +68,9 @@ fn check_flows(rule: &RuleSpec, udp: &UdpPlan, path: &str, diagnostics: &mut Dia
         diagnostics.error(&format!("{path}.idle_timeout"), message, "write a time such as `60s`");
     }
     if udp.balance_each == BalanceEach::Datagram {
-        check_datagram_balancing(&rule.pool, &format!("{path}.udp.balance_each"), diagnostics);
+        for pool in rule.default_pools() {
+            check_datagram_balancing(pool, &format!("{path}.udp.balance_each"), diagnostics);
+        }
     }
     if rule.caps.shared.is_none()
         && rule.caps.total.is_some_and(|total| total.get() > udp.max_flows)
@@ -106,13 +108,12 @@ fn check_shared_limits(
     path: &str,
     diagnostics: &mut Diagnostics<'_>,
 ) {
-    let upstream = &rule.pool.upstream;
-    if upstream.is_none() || !has_connection_limit(&rule.pool) {
-        return;
-    }
-    let users =
-        rules.iter().filter(|(_, other)| other.pool_uses().any(|pool| pool.upstream == *upstream));
-    if users.count() > 1 {
+    let is_shared = |pool: &PoolPlan| {
+        let uses_pool = |other: &RuleSpec| other.pool_uses().any(|used| used.rule == pool.rule);
+        rules.iter().filter(|(_, other)| uses_pool(other)).count() > 1
+    };
+    let mut upstreams = rule.default_pools().filter(|pool| pool.upstream.is_some());
+    if upstreams.any(|pool| has_connection_limit(pool) && is_shared(pool)) {
         let message =
             "has backend connection limits, so idle UDP flows could block its other rules";
         let hint = "give this rule its own upstream, or remove `backend_connection_limit` and \

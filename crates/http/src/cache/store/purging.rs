@@ -60,6 +60,8 @@ impl Store {
                 .is_none_or(|(key, _)| !digests.contains(&key.route_digest))
         };
         let (mut index, mut from) = (self.index.lock(), Included(Arc::<str>::from("")));
+        // A fetch of the earlier route may still be in flight, and must not store its response.
+        index.fills.clear();
         loop {
             let batch =
                 Vec::from_iter(index.urls.range((from, Unbounded)).take(BATCH_SIZE).cloned());

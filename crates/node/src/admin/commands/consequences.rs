@@ -106,7 +106,7 @@ fn sticky_effect(
     let mut effect = StickyEffect::default();
     for rule in &snapshot.rules {
         let Some(http) = &rule.plan.http else { continue };
-        if scope.contains(&rule.plan.pool.rule) {
+        if rule.plan.default_pools().any(|pool| scope.contains(&pool.rule)) {
             effect.longest_stay = effect.longest_stay.max(sticky_stay(&http.options));
         }
         for route in &http.routes {

@@ -161,6 +161,10 @@ impl<'a> Scope<'a> {
             return Err(CommandError::Invalid(problem));
         }
         match &pools[..] {
+            [pool, _, ..] if pool.route.is_none() && pool.rule.groups.contains_key(&None) => {
+                let hint = upstream_hint(pools.iter().copied());
+                Err(CommandError::Invalid(format!("{} has several groups{hint}", pool.rule.name)))
+            }
             // A rule's upstream can be followed by the inline backends of its TLS routes.
             [pool, rest @ ..]
                 if pool.plan.upstream.is_some() && (rest.is_empty() || pool.route.is_none()) =>
@@ -296,6 +300,9 @@ fn pools_of_rule(rule: &RuleSpec) -> Vec<NamedPool<'_>> {
         pools.push(match role {
             PoolRole::Default => pool,
             PoolRole::TlsRoute => NamedPool { is_tls_upstream: plan.upstream.is_some(), ..pool },
+            PoolRole::UpstreamGroup { is_tls_route, .. } => {
+                NamedPool { is_tls_upstream: is_tls_route, ..pool }
+            }
             // Commands select these pools through the parent route.
             PoolRole::Group { route, .. } if route.inherits_action() => continue,
             PoolRole::Group { route, index, .. } => {

@@ -48,6 +48,7 @@ pub(super) fn build(
     };
     let routes = http.routes.iter().zip(route_limits).map(|(route, limits)| RouteParts {
         pools: route.action.groups().iter().map(|group| pools.get(&group.pool)).collect(),
+        default_groups: None,
         full_name: Some(PoolKey::route(&plan.name.0, route.action_owner()).to_name()),
         limits,
         caps: previous.caps(route, ipv6_prefix(plan), deps),
@@ -61,8 +62,9 @@ pub(super) fn build(
     });
     let mut routes: Vec<_> = routes.collect();
     share_parent_limits(http, &mut routes);
-    let default_route = (!plan.pool.backends.is_empty()).then(|| RouteParts {
-        pools: vec![pools.get(&plan.pool)],
+    let default_route = plan.has_default_backends().then(|| RouteParts {
+        pools: plan.default_pools().map(|pool| pools.get(pool)).collect(),
+        default_groups: plan.groups.get(&None).cloned(),
         full_name: Some(plan.name.clone()),
         limits: rule_limits,
         caps: None,

@@ -246,6 +246,7 @@ fn build_rule(
             .iter()
             .map(|pool| pool.as_ref().map(|pool| pools.get(pool)))
             .collect(),
+        groups: plan.groups.iter().map(|(user, shared)| (*user, pools.groups(shared))).collect(),
         http: http.transpose()?,
         access: plan.access.clone(),
         caps: match old {

@@ -8,7 +8,8 @@ use tidegate_base::common::RuleName;
 use tidegate_config::Plan;
 use tidegate_config::effective::secret_values;
 use tidegate_proxy::otlp::SecretValues;
-use tidegate_proxy::upstream::{Pool, PoolPlan, Predecessor};
+use tidegate_proxy::plan::UpstreamGroups;
+use tidegate_proxy::upstream::{Groups, Pool, PoolPlan, Predecessor};
 use tidegate_proxy::{PoolRole, Rule, RuleSpec, Snapshot};
 
 use super::{RuleDeps, rules_by_name, start_pool};
@@ -61,6 +62,11 @@ impl<'a> Pools<'a> {
         let pools = &self.by_key[&plan.rule];
         let variant = pools.iter().find(|pool| pool.plan().variant_key() == plan.variant_key());
         Arc::clone(variant.unwrap_or(&pools[0]))
+    }
+
+    /// The pools of an upstream's groups, with their weights.
+    pub(super) fn groups(&self, shared: &UpstreamGroups) -> Groups {
+        Groups::new(shared.groups.iter().map(|group| (group.weight, self.get(&group.pool))))
     }
 
     /// Whether all pools of `rule` stay. A change to another rule can replace an upstream's pool.
@@ -129,7 +135,7 @@ fn outdated_queues<'a>(plan: &Plan, previous: &'a Snapshot) -> HashSet<&'a RuleN
     });
     let mut outdated = HashSet::new();
     for (pool, role) in changed.flat_map(RuleSpec::pools_with_roles) {
-        if matches!(role, PoolRole::Default | PoolRole::TlsRoute) && pool.queue.size > 0 {
+        if !matches!(role, PoolRole::Group { .. } | PoolRole::Mirror) && pool.queue.size > 0 {
             outdated.insert(&pool.rule);
         }
     }

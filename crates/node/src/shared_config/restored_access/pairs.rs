@@ -107,7 +107,7 @@ impl<'a> Target<'a> {
     fn backends(self) -> HashSet<&'a Endpoint> {
         let pools = match self.route() {
             Some(route) => Vec::from_iter(route.action.groups().iter().map(|group| &*group.pool)),
-            None => vec![&self.rule.pool],
+            None => self.rule.default_pools().collect(),
         };
         pools.into_iter().flat_map(|pool| &pool.backends).map(|backend| &backend.address).collect()
     }

@@ -74,13 +74,8 @@ pub(in crate::http) fn sticky_pool<'r>(
     route: &Route,
     groups: &'r Groups,
 ) -> Option<&'r Arc<Pool>> {
-    if let (Some(mut hash), None) = (binding.hash(), binding.placement()) {
-        return groups.pick(|bound| {
-            // The upper 32 bits are scaled to `0..bound`. A second pick uses the lower 32 bits.
-            let index = ((hash >> 32) * u64::from(bound)) >> 32;
-            hash = hash.rotate_left(32);
-            index as u32
-        });
+    if let (Some(hash), None) = (binding.hash(), binding.placement()) {
+        return groups.pick_by_hash(hash);
     }
     if let Some(group) = binding.split_group() {
         let pool = groups.pools().find(|pool| route.group_index(pool) == group)?;

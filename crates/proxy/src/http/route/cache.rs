@@ -7,7 +7,8 @@ use tidegate_http::cache::{Caches, RouteCounters, Store};
 use tidegate_http::template::has_placeholder;
 use tidegate_http::uri::path::PathMatching;
 
-use crate::plan::http_plan::{CacheSettings, CookiePlan, RouteMatch, RoutePlan};
+use crate::plan::GroupSource;
+use crate::plan::http_plan::{CacheSettings, CookiePlan, Group, RouteMatch, RoutePlan};
 
 /// The cache that the routes of a rule share.
 #[derive(Clone, Debug)]
@@ -33,7 +34,7 @@ pub struct RouteCache {
     pub counters: Arc<RouteCounters>,
     /// A digest of the settings that decide which response a URL gets. It starts every cache key's
     /// context, so a route loses its responses when one of these settings changes. The backends are
-    /// not among them, because scaling a service must not empty its cache.
+    /// not among them, because scaling a service must not empty its cache. The groups in use are.
     pub digest: u64,
     /// Whether the backends learn who the client is, and may tailor their responses.
     pub identifies_clients: bool,
@@ -46,7 +47,12 @@ pub struct RouteCache {
 impl RouteCache {
     /// Builds a route's cache state. Its digest covers the settings that affect which response a
     /// URL gets, so changing any of them stops the use of earlier responses.
-    pub(super) fn new(plan: &RoutePlan, mut settings: CacheSettings, rule: &RuleCache) -> Self {
+    pub(super) fn new(
+        plan: &RoutePlan,
+        (groups, source): (&[Group], &GroupSource),
+        mut settings: CacheSettings,
+        rule: &RuleCache,
+    ) -> Self {
         let (options, edits) = (&plan.options, &plan.request_headers);
         let names_client = |(_, value): &(String, String)| {
             // A copied header may be a credential, under a name that the cache does not know.
@@ -83,6 +89,9 @@ impl RouteCache {
             relevant.extend([" query ", names.id()]);
             *names = rule.store.register_ignored_query(names);
         }
+        if groups.len() > 1 {
+            relevant += &deployment_text(groups, source);
+        }
         RouteCache {
             settings,
             store: Arc::clone(&rule.store),
@@ -100,6 +109,21 @@ impl RouteCache {
         self.settings.ignored_cookies.as_ref().is_some_and(|ignored| ignored.contains(name))
             || self.sticky_cookies.iter().any(|plan| plan.is_sticky_cookie(name))
     }
+}
+
+/// Identifies the groups that have a weight, so that their responses are not served once they have
+/// none. A group can return with a new version of the application. The split's version tells the
+/// two deployments apart, even for a peer that has missed the time between them.
+fn deployment_text(groups: &[Group], source: &GroupSource) -> String {
+    let mut names = Vec::new();
+    for (index, group) in groups.iter().enumerate().filter(|(_, group)| group.weight > 0) {
+        names.push(match &group.pool.upstream {
+            Some(upstream) => upstream.to_string(),
+            None => format!("#{index}"),
+        });
+    }
+    names.sort();
+    format!(" groups {} {}", names.join(","), source.split_version)
 }
 
 /// Encodes a match without its `conditions`. Nodes share cached responses only if their digests are

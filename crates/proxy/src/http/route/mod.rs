@@ -4,7 +4,6 @@ mod aliases;
 mod blocked_paths;
 mod cache;
 mod edits;
-mod groups;
 mod index_pages;
 mod inherited;
 mod parts;
@@ -20,11 +19,11 @@ pub(super) use aliases::link_aliases;
 pub use aliases::{maps_to_backend_root, opens_backend};
 pub use cache::{RouteCache, RuleCache};
 pub(super) use edits::{PrefixRewrite, RouteEdits};
-pub(super) use groups::Groups;
 pub(super) use inherited::InheritedLimits;
 pub use parts::{RouteMirror, RouteParts};
 pub use protection::Protections;
 pub(super) use rewrite_targets::RewriteTargets;
+use tidegate_base::common::PoolKey;
 use tidegate_http::message::field_name::is_alias;
 use tidegate_http::rewriting::edits::Edits;
 use tidegate_http::rewriting::rewrite::Rewrite;
@@ -41,6 +40,7 @@ use super::rule::plan_error::HttpPlanError;
 use super::sticky::StickySessions;
 use crate::plan::auth_plan::AuthMethod;
 use crate::plan::http_plan::{HttpOptions, RouteAction, RouteLog, RoutePlan};
+pub(super) use crate::upstream::Groups;
 use crate::upstream::Pool;
 
 /// One route of an HTTP rule.
@@ -127,8 +127,12 @@ impl Route {
         identity_headers: &IdentityHeaders,
     ) -> Result<Route, HttpPlanError> {
         let (options, pools) = (&plan.options, &parts.pools);
+        let (groups, source) = match &parts.default_groups {
+            Some(shared) => (&shared.groups[..], &shared.source),
+            None => (plan.action.groups(), &plan.group_source),
+        };
         let action = match &plan.action {
-            RouteAction::Forward(groups) => {
+            RouteAction::Forward(_) => {
                 let weights = groups.iter().map(|group| group.weight).chain(std::iter::repeat(1));
                 Action::Forward(Groups::new(weights.zip(pools.iter().cloned())))
             }
@@ -156,9 +160,9 @@ impl Route {
         let sticky = options.sticky.as_ref().zip(pools.first());
         let response_edits = RouteEdits::for_responses(&plan.response_headers, &plan.options)?;
         let cache = match (&action, &options.cache, &rule_filters.cache) {
-            (Action::Forward(_), Some(settings), Some(rule_cache)) => {
-                Some(Box::new(RouteCache::new(plan, settings.clone(), rule_cache)))
-            }
+            (Action::Forward(_), Some(settings), Some(rule_cache)) => Some(Box::new(
+                RouteCache::new(plan, (groups, source), settings.clone(), rule_cache),
+            )),
             _ => None,
         };
         let prefix = PrefixRewrite::new(plan);
@@ -192,7 +196,10 @@ impl Route {
                 .map(Authorization::new),
             sticky: sticky.map(|(sticky, pool)| {
                 let name = parts.full_name.as_ref().unwrap_or(&pool.plan().rule);
-                let sessions = StickySessions::new(sticky, &name.0, &parts.cookie_keys);
+                let mut sessions = StickySessions::new(sticky, &name.0, &parts.cookie_keys);
+                if let Some(upstream) = &source.upstream {
+                    sessions.share_cookie(&PoolKey::Upstream(upstream).to_string());
+                }
                 Box::new(sessions.with_route_options(plan))
             }),
             protections: Protections::new(

@@ -11,6 +11,7 @@ use tidegate_limits::{ClientPacers, ConnectionCaps};
 use crate::http::auth::Authenticator;
 use crate::mirror_budget::MirrorBudget;
 use crate::otlp::SecretValues;
+use crate::plan::UpstreamGroups;
 use crate::plan::http_plan::MirrorPlan;
 use crate::stats::mirror::MirrorStats;
 use crate::upstream::Pool;
@@ -20,6 +21,8 @@ use crate::upstream::Pool;
 pub struct RouteParts {
     /// The pool of each group, in the order of the plan. Empty if the route does not forward.
     pub pools: Vec<Arc<Pool>>,
+    /// The groups of a rule's default backends, which have no route in the plan.
+    pub default_groups: Option<UpstreamGroups>,
     /// `rule/route`, or `rule` for the default backends. Sticky cookies are bound to it, so they stay
     /// valid when the backends move into an upstream. Defaults to the key of the first pool. A nested
     /// route that inherits its action has the name of its parent here.

@@ -3,7 +3,8 @@
 //! A route sets a cookie with its own name (`tg-` and a number derived from the route's name), and
 //! accepts any such cookie that names one of its backends. Applications on one host therefore do not
 //! overwrite each other's cookie, while routes and rules with the same backends share one. A route
-//! that splits its traffic always sets its own cookie, which records the client's group.
+//! that splits its traffic always sets its own cookie, which records the client's group. All routes
+//! that use one upstream with groups share that cookie.
 //!
 //! With `by: "cookie:NAME"`, that cookie accompanies the application's own: it is set when the
 //! application starts a session, and ignored without one. It is needed because the backend that
@@ -45,6 +46,8 @@ pub(super) struct StickySessions {
     keys: Arc<CookieKeys>,
     /// The number in the name of this route's cookie.
     scope: u32,
+    /// The number that the route's name gives. It differs from `scope` if the cookie is shared.
+    route_scope: u32,
     /// The application's cookie, if sessions follow it.
     session_cookie: Option<SessionCookie>,
     /// The cookie never expires, but a draining backend releases its clients after a timeout.
@@ -110,9 +113,16 @@ impl StickySessions {
             plan: plan.clone(),
             keys: Arc::clone(keys),
             scope: keys.scope(pool_name),
+            route_scope: keys.scope(pool_name),
             session_cookie: None,
             has_drain_timeout: false,
         }
+    }
+
+    /// Names the cookie after the `upstream` whose groups the route uses, so that all of its routes
+    /// keep a client in one group.
+    pub(super) fn share_cookie(&mut self, upstream: &str) {
+        self.scope = self.keys.scope(upstream);
     }
 
     /// Adds the route's drain timeout, and the application's cookie if the route names one.

@@ -46,7 +46,8 @@ impl SplitCookies {
         &self,
         sessions: &StickySessions,
     ) -> Option<(&StickyBackend, usize)> {
-        let cookie = self.with_scope(sessions.scope)?;
+        // The route may have set a cookie before its groups moved into an upstream.
+        let cookie = self.with_scope(sessions.scope).or(self.with_scope(sessions.route_scope))?;
         Some((&cookie.backend, cookie.placement.group.into()))
     }
 

@@ -209,6 +209,7 @@ fn tcp_rule() -> RuleSpec {
         forwarding: Forwarding::Kernel { preserve_client_ip: false },
         pool,
         tls_pools: Vec::new(),
+        groups: Default::default(),
         idle_timeout: 20 * SECOND,
         rate_limit: None,
         limit_clients: Default::default(),
@@ -266,6 +267,7 @@ fn build_rule(spec: RuleSpec) -> Arc<Rule> {
     Arc::new(Rule {
         pool: Pool::start(spec.pool.clone(), deps, None, 1),
         tls_pools: Vec::new(),
+        groups: Default::default(),
         access: spec.access.clone(),
         caps: Some(Arc::new(ConnectionCaps::new(spec.caps, 64).with_permits(&Arc::default(), 1))),
         limiter: spec

@@ -36,13 +36,15 @@ impl Authenticated {
         route::route(&record.rule.tls.as_ref()?.routes, self.server_name(), offered_alpn)
     }
 
-    /// The pool that serves the client's TLS route.
+    /// The pool that serves the client's TLS route. Among groups, it is the first one to try.
     pub(crate) fn pool<'a>(&self, record: &'a SessionRecord) -> &'a Arc<Pool> {
         let rule = &record.rule;
-        if rule.tls_pools.is_empty() {
+        if rule.tls_pools.is_empty() && rule.groups.is_empty() {
             return &rule.pool;
         }
-        self.route(record).and_then(|route| rule.tls_pool(route)).unwrap_or(&rule.pool)
+        let (route, client) = (self.route(record), self.admitted.client.address);
+        let picked = rule.groups_of(route).and_then(|groups| groups.pick_for_client(client, &[]));
+        picked.or_else(|| rule.tls_pool(route?)).unwrap_or(&rule.pool)
     }
 
     /// Whether `route` leads to the backend configured as `name`, and the client's identity is

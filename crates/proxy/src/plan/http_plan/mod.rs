@@ -53,6 +53,8 @@ use tidegate_limits::{Access, AuthorizationPlan, BandwidthPlan, CapQueuePlan, Ca
 
 use super::auth_plan::AuthPlan;
 use super::cors::CorsPolicy;
+pub use super::groups::Group;
+use super::groups::GroupSource;
 use super::jwt_plan::JwtPlan;
 use super::oidc_plan::OidcPlan;
 use super::sign_in::SignInUrl;
@@ -120,6 +122,7 @@ impl HttpPlan {
             rewrite: None,
             quotas: self.quotas.clone(),
             action: RouteAction::Forward(Vec::new()),
+            group_source: GroupSource::default(),
             strip_prefix: self.strip_prefix.clone(),
             rewrite_prefix: self.rewrite_prefix.clone(),
             request_headers: self.request_headers.clone(),
@@ -361,6 +364,8 @@ pub struct RoutePlan {
     pub matches: RouteMatch,
     /// How matching requests are handled.
     pub action: RouteAction,
+    /// Where the groups of `action` come from.
+    pub group_source: GroupSource,
     /// The new path and query. A route that has them has no prefixes.
     pub rewrite: Option<Rewrite>,
     /// The path segments to strip before forwarding.
@@ -491,16 +496,6 @@ impl RouteAction {
             RouteAction::Redirect { .. } | RouteAction::Respond { .. } => &[],
         }
     }
-}
-
-/// A group of backends with a weighted share of a route's requests.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Group {
-    /// The share relative to the other groups. A group with weight 0 receives no requests.
-    pub weight: u32,
-    /// The group's pool. Its `rule` is `rule/route`, or `rule/route#2` for the second group, and is
-    /// the key for health, load and concurrency limits. Groups of one upstream share its key and plan.
-    pub pool: Arc<PoolPlan>,
 }
 
 /// The header edits for responses with certain statuses.

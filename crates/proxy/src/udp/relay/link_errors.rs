@@ -6,6 +6,7 @@ use tidegate_net::datagram::{self, QueuedErrors};
 
 use super::Relay;
 use crate::stats::udp::DropReason;
+use crate::udp::backends::pool_of;
 use crate::udp::flow::{ConnectState, Flow};
 use crate::udp::retries::RETRY_WINDOW;
 use crate::udp::table::FlowId;
@@ -46,11 +47,11 @@ impl Relay {
     /// Reports that the backend of a link has missed a response. The link must be closed next.
     pub(super) fn report_silence(&mut self, id: FlowId, index: usize) {
         let Flow { record, links, .. } = &mut self.flows[id];
-        let (link, pool) = (&mut links[index], &self.context.rule_of(record).rule.pool);
+        let (link, rule) = (&mut links[index], self.context.rule_of(record).rule);
         let sent_at = self.context.clock.to_instant(link.sent_at);
         if let Some(backend) = &link.backend
             && self.context.affects_health(record, backend)
-            && pool.report_silence(backend, record.client(), sent_at)
+            && pool_of(rule, backend).report_silence(backend, record.client(), sent_at)
         {
             link.connect = ConnectState::Failed;
         }

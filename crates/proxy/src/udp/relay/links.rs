@@ -7,6 +7,7 @@ use tidegate_net::is_resource_exhaustion;
 
 use super::Relay;
 use crate::outcome::{Outcome, Reason, Side};
+use crate::udp::backends;
 use crate::udp::flow::{ConnectState, Link};
 use crate::udp::quarantine::{DUPLICATE_PERIOD, LATE_RESPONSE_PERIOD};
 use crate::udp::reporting::warn_of_failure;
@@ -105,11 +106,10 @@ impl Relay {
         let max_tried = plan.failover.max_refusals(plan.connect_attempts) as usize;
         while tried.len() < max_tried {
             let mut selected =
-                self.rule_of(id).rule.pool.select_for_flow(client, tried, needs_slot, now);
+                backends::select(self.rule_of(id).rule, client, tried, needs_slot, now);
             let is_new = self.flows[id].record.attempts == 0;
             if is_new && matches!(selected, Err(DialError::Full)) && self.evict_for_slot(Some(id)) {
-                selected =
-                    self.rule_of(id).rule.pool.select_for_flow(client, tried, needs_slot, now);
+                selected = backends::select(self.rule_of(id).rule, client, tried, needs_slot, now);
             }
             let (backend, lease) = selected.map_err(|error| last_error.take().unwrap_or(error))?;
             match self.link_to(id, &backend, tried) {

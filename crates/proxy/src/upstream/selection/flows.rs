@@ -153,6 +153,11 @@ impl FlowBackend {
         self.0.counters.address.tcp_or_unspecified()
     }
 
+    /// The upstream that lists the backend.
+    pub(crate) fn upstream(&self) -> Option<&Arc<str>> {
+        self.0.upstream.as_ref()
+    }
+
     /// The backend's `name` in the configuration.
     pub(crate) fn name(&self) -> Option<Arc<str>> {
         self.0.label.clone()
