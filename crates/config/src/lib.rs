@@ -26,7 +26,6 @@ pub mod node_template;
 mod offline;
 mod pipe;
 pub mod plan;
-mod public_exceptions;
 pub mod referenced_files;
 mod scalars;
 mod schema;

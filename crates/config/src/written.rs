@@ -13,7 +13,7 @@ use tidegate_http::shared_regex::SharedRegex;
 
 use crate::bundle::shared_rules::{SharedRules, is_shared_field};
 use crate::error::ConfigErrors;
-use crate::public_exceptions::PublicExceptions;
+use crate::plan::public_exceptions::PublicExceptions;
 use crate::source::{FileCopies, Source};
 use crate::watch::fingerprints::FileFingerprints;
 

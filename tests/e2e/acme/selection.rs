@@ -13,7 +13,7 @@ use super::ca::{Ca, CaOptions};
 use super::client::provider;
 use super::front::NEW_ORDER;
 use super::scenario;
-use super::site::{REDIRECT, Site, rules, served, wait_for};
+use super::site::{REDIRECT, Site, rules, served, wait_for, wait_ready};
 
 /// Writes an expired certificate for `a.test`, and returns the setting that serves it.
 fn expired_file(site: &Site) -> String {
@@ -22,6 +22,24 @@ fn expired_file(site: &Site) -> String {
     expired.not_after = date_time_ymd(2020, 1, 1);
     let pem = expired.self_signed(&key).unwrap().pem() + &key.serialize_pem();
     format!("cert: {:?}", site.write("old.pem", &pem))
+}
+
+#[test]
+#[ignore = "needs root and Pebble"]
+fn certificate_is_kept_if_an_expired_file_replaces_it_while_the_node_is_stopped() {
+    scenario(&[], || {
+        let (mut site, ca) = (Site::new(1), Ca::start(&CaOptions::default()));
+        site.start(&rules(&ca.section(&["a.test"], ""), REDIRECT));
+        let serial = site.wait_for_certificate(&ca, "a.test");
+        let edited = site.config(0, &rules(&expired_file(&site), REDIRECT));
+        let node = &mut site.nodes[0];
+        node.signal(libc::SIGTERM);
+        node.wait_exit(crate::harness::DEFAULT_TIMEOUT);
+        node.replace_config(&edited);
+        node.relaunch();
+        wait_ready(node);
+        assert_eq!(served(0, &ca, "a.test"), Some(serial));
+    });
 }
 
 #[test]

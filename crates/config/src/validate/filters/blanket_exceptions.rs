@@ -7,7 +7,7 @@ use tidegate_base::common::text::phrases::list_up_to;
 
 use super::Diagnostics;
 use super::lost_barriers::{Barriers, PublicException};
-use crate::public_exceptions::Lifted;
+use crate::plan::public_exceptions::Lifted;
 
 /// Maximum number of protected routes that a message names.
 const MAX_LISTED: usize = 8;

@@ -152,3 +152,17 @@ async fn address_stays_drained_if_a_service_replaces_it() {
     expect_output(&node, &format!("undrain {} --upstream app", backend.address), "back in service")
         .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reload_warns_if_a_service_replaces_a_drained_host_name() {
+    let (api, backend, host) = (Api::start().await, Backend::echo().await, unique_host());
+    api.register(&[backend.address]);
+    let config = |keys: &str| api.consul_config(host, "0s").replace(CONSUL, keys);
+    let name = format!("localhost:{}", backend.address.port());
+    let node = TestNode::start(host, &config(&format!("backends: ['{name}']"))).await;
+    expect_output(&node, &format!("drain {name} --force"), "drained").await;
+    let moved = format!("{}upstreams: [{{ name: app, {CONSUL} }}]\n", config("upstream: app"));
+    assert_eq!(node.reload(&moved).await, ReloadOutcome::Applied);
+    let status: Value = node.get_json("/api/v1/status").await;
+    assert!(status["config"]["warnings"].to_string().contains("the drain of"), "{status}");
+}
