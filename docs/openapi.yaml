@@ -1208,13 +1208,91 @@ paths:
       operationId: setSplit
       tags: [Overrides]
       summary: Change the group weights of a route on all nodes
-      description: The result has a warning for each node that did not apply the split.
+      description: The nodes first check the groups that gain traffic, which can take 10 s. The result has a warning for each node that did not apply the split.
       requestBody:
         required: true
         content:
           application/json:
             schema: {$ref: '#/components/schemas/SplitRequest'}
             example: {route: site/shop, weights: {app: 80, app-next: 20}}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/Done'}
+        '400': {$ref: '#/components/responses/BadRequest'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+        '404': {$ref: '#/components/responses/NotFound'}
+        '408': {$ref: '#/components/responses/Timeout'}
+        '409': {$ref: '#/components/responses/Conflict'}
+        '413': {$ref: '#/components/responses/TooLarge'}
+
+  /api/v1/splits/check:
+    post:
+      operationId: checkSplit
+      tags: [Overrides]
+      summary: Run the health checks of the groups that a split would give more traffic, on all nodes
+      description: The weights do not change. Poll until `complete` is true, and then set the split.
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: '#/components/schemas/SplitRequest'}
+            example: {route: shop, weights: {blue: 0, green: 100}}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/SplitProgress'}
+        '400': {$ref: '#/components/responses/BadRequest'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+        '404': {$ref: '#/components/responses/NotFound'}
+        '408': {$ref: '#/components/responses/Timeout'}
+        '409': {$ref: '#/components/responses/Conflict'}
+        '413': {$ref: '#/components/responses/TooLarge'}
+
+  /api/v1/splits/status:
+    post:
+      operationId: getSplitStatus
+      tags: [Overrides]
+      summary: Show what the groups to which a split gives weight 0 still serve on all nodes
+      description: After setting a split, poll with the same body until `complete` is true.
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: '#/components/schemas/SplitRequest'}
+            example: {route: shop, weights: {blue: 0, green: 100}}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/SplitProgress'}
+        '400': {$ref: '#/components/responses/BadRequest'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+        '404': {$ref: '#/components/responses/NotFound'}
+        '408': {$ref: '#/components/responses/Timeout'}
+        '409': {$ref: '#/components/responses/Conflict'}
+        '413': {$ref: '#/components/responses/TooLarge'}
+
+  /api/v1/splits/cut:
+    post:
+      operationId: cutSplit
+      tags: [Overrides]
+      summary: Close the connections of the groups to which a split gives weight 0, on all nodes
+      description: The weights in the body must be in effect. The result has a warning for each node that did not confirm the cut.
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: '#/components/schemas/SplitRequest'}
+            example: {route: shop, weights: {blue: 0, green: 100}}
       responses:
         '200':
           description: Success.
