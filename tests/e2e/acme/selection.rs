@@ -13,7 +13,7 @@ use super::ca::{Ca, CaOptions};
 use super::client::provider;
 use super::front::NEW_ORDER;
 use super::scenario;
-use super::site::{REDIRECT, Site, rules, served, wait_for, wait_ready};
+use super::site::{REDIRECT, Site, TIMEOUT, rules, served, wait_for, wait_ready};
 
 /// Writes an expired certificate for `a.test`, and returns the setting that serves it.
 fn expired_file(site: &Site) -> String {
@@ -34,7 +34,7 @@ fn certificate_is_kept_if_an_expired_file_replaces_it_while_the_node_is_stopped(
         let edited = site.config(0, &rules(&expired_file(&site), REDIRECT));
         let node = &mut site.nodes[0];
         node.signal(libc::SIGTERM);
-        node.wait_exit(crate::harness::DEFAULT_TIMEOUT);
+        node.wait_exit(TIMEOUT);
         node.replace_config(&edited);
         node.relaunch();
         wait_ready(node);
