@@ -102,6 +102,25 @@ tests:
           - { labels: '{alertname="TidegateNoBackend", rule="web/blue"}', value: 1 }
           - { labels: '{alertname="TidegateNoBackend", rule="tcp#2"}', value: 1 }
 
+  - name: a stopped group with weight 0 raises no alert
+    interval: 1m
+    input_series:
+      - { series: 'tidegate_ready{job="lb",instance="a"}', values: "1x60" }
+      - { series: 'tidegate_backend_states{job="lb",instance="a",rule="upstream:blue",state="up"}', values: "0x60" }
+      - { series: 'tidegate_backend_states{job="lb",instance="a",rule="upstream:blue",state="down"}', values: "1x60" }
+      - { series: 'tidegate_backend_states{job="lb",instance="a",rule="upstream:blue",state="ejected"}', values: "1x60" }
+      - { series: 'tidegate_group_weight{job="lb",instance="a",rule="upstream:blue"}', values: "0x60" }
+      - { series: 'tidegate_group_idle{job="lb",instance="a",rule="upstream:blue"}', values: "1x60" }
+      - { series: 'tidegate_breaker_open{job="lb",instance="a",rule="upstream:red",backend="r"}', values: "1x60" }
+      - { series: 'tidegate_group_idle{job="lb",instance="a",rule="upstream:red"}', values: "1x60" }
+      # This group was restarted many times, and has a weight again.
+      - { series: 'tidegate_backend_up{job="lb",instance="a",rule="upstream:green",backend="g"}', values: "1 0 1 0 1 0 1 0 1 0 1 0 1 0 1 0 1 0 1 0 1 0 1 0 1 0 1 0 1 0 1x30" }
+      - { series: 'tidegate_group_idle{job="lb",instance="a",rule="upstream:green"}', values: "1x30" }
+    promql_expr_test:
+      - expr: count by (alertname, rule) (ALERTS)
+        eval_time: 50m
+        exp_samples: []
+
   - name: no node was ever scraped
     interval: 1m
     input_series: []

@@ -213,12 +213,17 @@ groups:
           runbook_url: docs/runbook.md#tidegatekernelstandbybehind
       # Ten minutes allow for a restart or a deployment.
       - alert: TidegateBackendDown
-        expr: max by (job, rule) (tidegate_backend_states{state="down"} unless on (job, instance) tidegate_maintenance == 1) > 0
+        expr: |
+          max by (job, rule) (
+            tidegate_backend_states{state="down"}
+              unless on (job, instance, rule) tidegate_group_idle
+              unless on (job, instance) tidegate_maintenance == 1
+          ) > 0
         for: 10m
         labels: { severity: warning }
         annotations:
           summary: "{{ $value }} backend(s) of {{ $labels.rule }} down"
-          description: "The remaining backends carry the traffic. Drained backends are not counted."
+          description: "The remaining backends carry the traffic. Drained backends and groups with weight 0 are not counted."
           runbook_url: docs/runbook.md#tidegatebackenddown
       # The average bridges the moments between two ejections. TidegateCircuitOpen covers the pools with open circuits.
       - alert: TidegateBackendEjected
@@ -226,6 +231,7 @@ groups:
           max by (job, rule) (
             avg_over_time(tidegate_backend_states{state="ejected"}[5m])
               unless on (job, instance, rule) max_over_time(tidegate_breaker_open[5m]) == 1
+              unless on (job, instance, rule) tidegate_group_idle
               unless on (job, instance) tidegate_maintenance == 1
           ) > 0.5
         for: 10m
@@ -235,8 +241,14 @@ groups:
           description: "It passes its health check, but real requests fail or are slow. `tidegate backends` shows the cause."
           runbook_url: docs/runbook.md#tidegatebackendejected
       # Covers a backend that always recovers before TidegateBackendDown fires. A few restarts per hour are tolerated.
+      # Deployments restart a group while it has weight 0, and those restarts stay in the range for an hour.
       - alert: TidegateBackendFlaps
-        expr: max by (job, rule, backend) (changes(tidegate_backend_up[1h]) unless on (job, instance) tidegate_maintenance == 1) > 9
+        expr: |
+          max by (job, rule, backend) (
+            changes(tidegate_backend_up[1h])
+              unless on (job, instance, rule) max_over_time(tidegate_group_idle[1h])
+              unless on (job, instance) tidegate_maintenance == 1
+          ) > 9
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -258,7 +270,12 @@ groups:
             The list of backends may be outdated. `tidegate backends` shows the error.
           runbook_url: docs/runbook.md#tidegatediscoveryfails
       - alert: TidegateCircuitOpen
-        expr: max by (job, rule, backend) (tidegate_breaker_open unless on (job, instance) tidegate_maintenance == 1) == 1
+        expr: |
+          max by (job, rule, backend) (
+            tidegate_breaker_open
+              unless on (job, instance, rule) tidegate_group_idle
+              unless on (job, instance) tidegate_maintenance == 1
+          ) == 1
         for: 5m
         labels: { severity: warning }
         annotations:

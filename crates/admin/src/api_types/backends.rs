@@ -21,9 +21,9 @@ pub struct Backends {
 }
 
 impl Backends {
-    /// Names the backends that are down, if there are any.
+    /// Names the backends that are down, if there are any. Idle backends are left out.
     pub fn down_summary(&self) -> Option<String> {
-        let down = self.backends.iter().filter(|backend| backend.state == "down");
+        let down = self.backends.iter().filter(|backend| backend.state == "down" && !backend.idle);
         let addresses =
             std::collections::BTreeSet::from_iter(down.map(|backend| backend.address.as_str()));
         let subject = match addresses.len() {
@@ -88,6 +88,9 @@ pub struct Backend {
     pub zone: Option<String>,
     /// Whether it is used only when no primary backend is available.
     pub backup: bool,
+    /// Whether only groups with weight 0 use its pool. Its failure is then no problem.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub idle: bool,
     /// Active connections from this node.
     pub active: u64,
     /// Active connections from all nodes, using each peer's last report.

@@ -56,11 +56,14 @@ pub struct Rule {
     pub bytes_down: u64,
     /// Available backends, and the standbys of their pools.
     pub backends_up: usize,
-    /// All backends.
+    /// All backends. Both counts leave out the pools that only groups with weight 0 use.
     pub backends_total: usize,
     /// The upstreams that the rule and its routes use.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub upstreams: Vec<String>,
+    /// For each upstream with groups that the rule uses, the weight of each upstream that it lists.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub upstream_groups: BTreeMap<String, BTreeMap<String, u32>>,
     /// Whether the rule is below its panic threshold and uses all backends.
     pub panic: bool,
     /// The requests of all routes; `None` for TCP rules.

@@ -7,6 +7,7 @@
 
 pub mod aggregate;
 pub mod cache;
+pub mod groups;
 pub mod history;
 pub mod stream;
 pub mod summary;
@@ -42,6 +43,9 @@ pub struct Overview {
     pub rules: Vec<RuleRow>,
     /// Backends, by rule.
     pub backends: Vec<BackendRow>,
+    /// The upstreams with groups, by name.
+    #[serde(default)]
+    pub upstreams: Vec<groups::UpstreamRow>,
     /// Rate limits.
     pub limits: Vec<LimitRow>,
     /// Rejected and throttled clients, ordered by rejections.
@@ -161,6 +165,9 @@ pub struct BackendRow {
     pub weight: u32,
     /// Whether it is used only when no primary backend is available.
     pub backup: bool,
+    /// Whether only groups with weight 0 use its pool. Its failure is then no problem.
+    #[serde(default)]
+    pub idle: bool,
     /// The upstream that contains the backend. If both TCP and HTTP rules use it, `rate` counts
     /// requests and new connections.
     #[serde(default)]

@@ -109,6 +109,7 @@ fn diff_overview(old: &Overview, new: &Overview) -> Map<String, Value> {
         ("verdict", diff_value(&old.verdict, &new.verdict)),
         ("rules", diff_rows(&old.rules, &new.rules)),
         ("backends", diff_rows(&old.backends, &new.backends)),
+        ("upstreams", diff_rows(&old.upstreams, &new.upstreams)),
         ("limits", diff_rows(&old.limits, &new.limits)),
         ("clients", diff_rows(&old.clients, &new.clients)),
         ("nodes", diff_rows(&old.nodes, &new.nodes)),

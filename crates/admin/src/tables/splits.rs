@@ -6,7 +6,7 @@ use crate::api::splits::Splits;
 /// `tidegate split`: one row per group.
 pub fn render_splits(view: &Splits, width: Width) -> String {
     if view.groups.is_empty() {
-        return "no route has several groups\n".to_owned();
+        return "no route or upstream has several groups\n".to_owned();
     }
     let mut table = Table::new(&["ROUTE", "GROUP", ">SHARE", ">WEIGHT", ">CONFIGURED"]);
     for group in &view.groups {

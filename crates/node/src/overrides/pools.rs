@@ -23,7 +23,7 @@ use crate::change::moved_pools::{self, SupersededOverride};
 use crate::change::route_table::RouteTable;
 use crate::state::ActiveConfig;
 
-const GROUPS_DIFFER: &str = "the route's configured groups differ from when the split was issued";
+const GROUPS_DIFFER: &str = "the configured groups differ from when the split was issued";
 
 /// Lists the overrides of pools, and applies those that need no new snapshot.
 pub(crate) struct PoolOverrides {

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use tidegate_base::common::{PoolKey, time};
 
 use super::cache::CacheRow;
+use super::groups::{GroupRow, UpstreamRow};
 use super::history::{SeriesKey, TrafficRates, round_significant};
 use super::summary::{Listing, summarize};
 use super::{
@@ -109,6 +110,7 @@ pub fn build_overview_with(
     absent::add_rows(&mut overview.nodes, &views.members.absent, now);
     rates::fill_backend_rates(&mut overview.backends, &reports);
     rates::fill_node_rates(&mut overview.nodes, &reports);
+    overview.upstreams = upstream_rows(&views.rules, &overview.backends);
 
     // The summary needs to know which pools can stand in for each other.
     let mut groups = Vec::new();
@@ -122,6 +124,8 @@ pub fn build_overview_with(
     }
     let sole_upstreams = sole_upstreams(&views.rules);
     groups.extend(&sole_upstreams);
+    let shared = Vec::from_iter(overview.upstreams.iter().map(pool_weights));
+    groups.extend(&shared);
     groups.push(&mirrors);
     overview.verdict = summarize(&overview, &groups, &reports, listing, now);
     overview
@@ -157,6 +161,32 @@ pub fn limit_series_keys(limits: &[Limit]) -> Vec<SeriesKey> {
     keys.collect()
 }
 
+/// Builds a row for each upstream with groups, with the summed traffic of each group's `backends`.
+fn upstream_rows(rules: &Rules, backends: &[BackendRow]) -> Vec<UpstreamRow> {
+    let mut totals: HashMap<&str, GroupRow> = HashMap::new();
+    for backend in backends {
+        let Some(upstream) = &backend.upstream else { continue };
+        let total = totals.entry(upstream).or_default();
+        total.rate += backend.rate.unwrap_or(0.0);
+        total.errors += backend.errors.unwrap_or(0.0);
+        total.backends_up += usize::from(backend.state == "up");
+        total.backends_total += 1;
+    }
+    for total in totals.values_mut() {
+        (total.rate, total.errors) =
+            (round_significant(total.rate), round_significant(total.errors));
+    }
+    let traffic = |name: &str| totals.get(name).cloned().unwrap_or_default();
+    let upstreams = BTreeMap::from_iter(rules.rules.iter().flat_map(|rule| &rule.upstream_groups));
+    upstreams.into_iter().map(|(name, weights)| UpstreamRow::new(name, weights, traffic)).collect()
+}
+
+/// The weight of each group of `upstream`, by pool name.
+fn pool_weights(upstream: &UpstreamRow) -> BTreeMap<String, u32> {
+    let pool = |group: &GroupRow| (PoolKey::Upstream(&group.upstream).to_string(), group.weight);
+    upstream.groups.iter().map(pool).collect()
+}
+
 /// Finds the upstreams that some rule or route uses without a traffic split. Each is returned as a
 /// split with a single pool of weight 1, so that the health summary treats its failure as an
 /// outage.
@@ -164,7 +194,10 @@ fn sole_upstreams(rules: &Rules) -> Vec<BTreeMap<String, u32>> {
     let mut names = BTreeSet::<&String>::new();
     for rule in &rules.rules {
         if rule.routes.is_empty() {
-            names.extend(&rule.upstreams);
+            let grouped = rule.upstream_groups.values();
+            let is_sole =
+                |name: &&String| !grouped.clone().any(|groups| groups.contains_key(*name));
+            names.extend(rule.upstreams.iter().filter(is_sole));
         }
         let ungrouped = rule.routes.iter().filter(|route| route.groups.is_empty());
         names.extend(ungrouped.flat_map(|route| &route.upstreams).flatten());
@@ -338,6 +371,7 @@ fn backend_row(
         limit: backend.limit,
         weight: backend.weight,
         backup: backend.backup,
+        idle: backend.idle,
         upstream: backend.upstream.clone(),
         label: backend.label.clone(),
         ..BackendRow::default()

@@ -22,7 +22,9 @@ pub(super) fn problems(
     groups: &[&BTreeMap<String, u32>],
     listing: Listing,
 ) -> Vec<Problem> {
-    let pools = by_pool(backends);
+    let mut pools = by_pool(backends);
+    // The old version of a blue-green deployment is stopped on purpose.
+    pools.retain(|_, members| !members[0].idle);
     let covered = covered_pools(&pools, groups);
     let has_outage =
         |pool: &str| usable_count(&pools, pool) == 0 && covered.get(pool) != Some(&true);

@@ -84,7 +84,7 @@ impl<'a> Outages<'a> {
         let mut is_served = HashMap::new();
         for backend in backends {
             let owner = backend.rule.split('#').next().unwrap_or_default();
-            *is_served.entry(owner).or_default() |= is_usable(backend);
+            *is_served.entry(owner).or_default() |= is_usable(backend) && !backend.idle;
         }
         Outages { is_served }
     }

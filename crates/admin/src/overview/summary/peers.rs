@@ -70,7 +70,9 @@ fn peer_view(local: &Pools<'_>, report: &NodeReport) -> Vec<BackendRow> {
         let rows = outage.iter().map(|one| row(&one.rule, &one.address, &one.state, &one.why));
         pools.insert(&outage[0].rule, rows.collect());
     }
-    pools.retain(|pool, rows| local.get(pool).is_none_or(|members| is_worse(rows, members)));
+    pools.retain(|pool, rows| {
+        local.get(pool).is_none_or(|members| !members[0].idle && is_worse(rows, members))
+    });
     if pools.is_empty() {
         return Vec::new();
     }

@@ -23,7 +23,8 @@ pub(super) fn view(
     let idle = snapshot.idle_pools();
     let backends = listed_pools(snapshot).into_iter().flat_map(|listed| {
         let statuses = idle.status(listed.pool).backends.into_iter();
-        statuses.map(move |status| api_backend(local, listed, status))
+        let is_idle = idle.contains(listed.pool);
+        statuses.map(move |status| api_backend(local, listed, status, is_idle))
     });
     api_types::Backends { backends: backends.collect(), services: discovery.view(snapshot) }
 }
@@ -34,6 +35,7 @@ fn api_backend(
     local: &NodeName,
     listed: ListedPool<'_>,
     backend: BackendStatus,
+    idle: bool,
 ) -> api_types::Backend {
     let now = time::now();
     let state = backend.state_label().to_owned();
@@ -72,6 +74,7 @@ fn api_backend(
         weight: backend.weight,
         zone: backend.zone.as_deref().map(str::to_owned),
         backup: backend.backup,
+        idle,
         active: backend.active.into(),
         cluster_active: u64::from(backend.active) + u64::from(backend.elsewhere),
         limit: backend.limit,

@@ -7,7 +7,7 @@ use tidegate_admin::api_types;
 use tidegate_base::balance::Policy;
 use tidegate_base::common::NodeName;
 use tidegate_proxy::http::RouteMirror;
-use tidegate_proxy::plan::http_plan::{RoutePlan, top_level_name};
+use tidegate_proxy::plan::http_plan::{Group, top_level_name};
 use tidegate_proxy::upstream::{Pool, PoolMemo, PoolPlan, PoolStatus};
 use tidegate_proxy::{RequestCounts, Rule, Snapshot};
 
@@ -23,16 +23,25 @@ pub(super) fn view(
     let mut pools = PoolMemo::default();
     api_types::Rules {
         node: name.to_string(),
-        rules: snapshot.rules.iter().map(|running| rule(running, ports, &mut pools)).collect(),
+        rules: snapshot
+            .rules
+            .iter()
+            .map(|running| rule(running, snapshot, ports, &mut pools))
+            .collect(),
     }
 }
 
 /// Converts a running rule to its API form. Backend and request counts include all of its routes.
-fn rule(rule: &Rule, ports: &AssignedPorts, pools: &mut PoolMemo<PoolStatus>) -> api_types::Rule {
+fn rule(
+    rule: &Rule,
+    snapshot: &Snapshot,
+    ports: &AssignedPorts,
+    pools: &mut PoolMemo<PoolStatus>,
+) -> api_types::Rule {
     let pool = pools.totals(&rule.pool);
-    let counts = rule.stats.counts();
-    let (mut usable, mut total) = (healthy_count(&pool), pool.total);
-    for pool in rule.serving_pools().skip(1) {
+    let (counts, idle) = (rule.stats.counts(), snapshot.idle_pools());
+    let (mut usable, mut total) = (0, 0);
+    for pool in rule.serving_pools().filter(|pool| !idle.contains(pool)) {
         let status = pools.totals(pool);
         (usable, total) = (usable + healthy_count(&status), total + status.total);
     }
@@ -42,9 +51,11 @@ fn rule(rule: &Rule, ports: &AssignedPorts, pools: &mut PoolMemo<PoolStatus>) ->
         routes.iter().for_each(|(_, counts)| sum.add(counts));
         requests::view(&sum)
     });
-    // The rule's own backends and `#none` follow the configured routes and have no groups.
+    // The rule's own backends and `#none` follow the configured routes.
     let plans = rule.plan.http.iter().flat_map(|http| &http.routes);
-    let groups = plans.map(group_weights).chain(std::iter::repeat_with(BTreeMap::new));
+    let default = rule.plan.groups.get(&None).map(|shared| &shared.groups[..]);
+    let groups = plans.map(|plan| plan.action.groups()).chain(default).map(group_weights);
+    let groups = groups.chain(std::iter::repeat_with(BTreeMap::new));
     let mut route_upstreams = route_upstreams(rule);
     let mut mirrors = route_mirrors(rule);
     let hosts = route_hosts(rule);
@@ -66,6 +77,7 @@ fn rule(rule: &Rule, ports: &AssignedPorts, pools: &mut PoolMemo<PoolStatus>) ->
         backends_up: usable,
         backends_total: total,
         upstreams: rule.pools().filter_map(upstream_name).collect(),
+        upstream_groups: upstream_groups(rule),
         panic: pool.panic,
         requests,
         cache: cache_stats(rule),
@@ -99,11 +111,20 @@ fn restore_file_order(routes: &mut [api_types::Route]) {
 }
 
 /// The weights of a route's groups by pool name; empty for a single group.
-fn group_weights(route: &RoutePlan) -> BTreeMap<String, u32> {
-    match route.action.groups() {
+fn group_weights(groups: &[Group]) -> BTreeMap<String, u32> {
+    match groups {
         [_] => BTreeMap::new(),
         groups => groups.iter().map(|group| (group.pool.rule.to_string(), group.weight)).collect(),
     }
+}
+
+/// The weights of each upstream with groups that `rule` uses, by the name of each group's upstream.
+fn upstream_groups(rule: &Rule) -> BTreeMap<String, BTreeMap<String, u32>> {
+    let weight = |group: &Group| Some((group.pool.upstream.as_deref()?.to_owned(), group.weight));
+    let upstreams = BTreeMap::from_iter(rule.plan.upstream_groups()).into_iter();
+    upstreams
+        .map(|(name, groups)| (name.to_string(), groups.iter().filter_map(weight).collect()))
+        .collect()
 }
 
 fn upstream_name(pool: &Arc<Pool>) -> Option<String> {

@@ -89,6 +89,9 @@ impl Observation {
         if rows.peek().is_none() {
             return Some("the backend was removed");
         }
+        if rows.clone().all(|backend| backend.idle) {
+            return Some("the backend's group has weight 0");
+        }
         rows.all(|backend| backend.state == "drain").then_some("the backend was drained")
     }
 }
