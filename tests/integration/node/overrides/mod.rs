@@ -10,7 +10,9 @@ mod site;
 mod split_renames;
 pub(super) mod splits;
 mod standalone;
+mod takeovers;
 mod upstream_commands;
+mod upstream_groups;
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};

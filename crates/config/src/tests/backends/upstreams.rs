@@ -121,3 +121,61 @@ fn files_of_a_directory_share_upstreams_and_can_be_applied() {
     assert_eq!(crate::load(dir.path()).unwrap().plan.rules.upstreams.len(), 2);
     assert!(crate::bundle::Bundle::build(dir.path()).is_ok());
 }
+
+/// `shop` with these `keys`, and the upstreams `app` and `next`.
+fn with_shop(keys: &str) -> String {
+    format!("{{ name: shop, {keys} }}, {APP}, {{ name: next, backends: ['c:1'] }}")
+}
+
+const GROUPS: &str = "groups: [{ upstream: app, weight: 9 }, { upstream: next, weight: 0 }]";
+
+#[test]
+fn every_kind_of_rule_can_use_an_upstream_with_groups() {
+    for keys in [
+        "upstream: shop",
+        "protocol: udp, upstream: shop",
+        "protocol: http, cache: true, upstream: shop",
+        "protocol: http, routes: [{ upstream: shop }]",
+        "backends: ['d:1'], tls: { mode: passthrough, routes: [{ server_name: a.test, upstream: shop }] }",
+    ] {
+        let text = config(&with_shop(GROUPS), keys);
+        let loaded = load_valid(&text);
+        assert_eq!(loaded.warnings, [], "{keys}");
+        let (name, groups) = loaded.plan.rules[0].upstream_groups().next().unwrap();
+        let groups = Vec::from_iter(groups.iter().map(|group| (&*group.pool.rule.0, group.weight)));
+        assert_eq!((&**name, groups), ("shop", vec![("upstream:app", 9), ("upstream:next", 0)]));
+    }
+}
+
+#[test]
+fn mistakes_with_groups_are_errors() {
+    let mirror = "protocol: http, backends: ['d:1'], mirror: { upstream: shop }";
+    for (shop, keys, expected) in [
+        ("groups: [{ upstream: appp }]", "upstream: shop", "did you mean `app`?"),
+        ("groups: [{ upstream: shop }]", "upstream: shop", "cannot be nested"),
+        ("groups: [{ upstream: app }, { upstream: app }]", "upstream: shop", "appears twice"),
+        ("groups: [{ upstream: app, weight: 0 }]", "upstream: shop", "every weight is 0"),
+        (
+            "groups: [{ upstream: app }], balance: random",
+            "upstream: shop",
+            "move it to the upstreams",
+        ),
+        (
+            "groups: [{ upstream: app }], backends: ['d:1']",
+            "upstream: shop",
+            "combined with `groups`",
+        ),
+        (GROUPS, "upstream: shop, backends: ['d:1']", "combined with `backends`"),
+        (GROUPS, "protocol: http, routes: [{ groups: [{ upstream: shop }] }]", "cannot be nested"),
+        (GROUPS, "upstream: shop, forwarding: kernel", "does not support"),
+        (GROUPS, mirror, "a mirror cannot use"),
+        (
+            GROUPS,
+            "protocol: http, upstream: shop, mirror: { upstream: next }",
+            "also serves clients",
+        ),
+    ] {
+        let errors = load_invalid(&config(&with_shop(shop), keys));
+        assert!(errors.to_string().contains(expected), "{shop} {keys}: {errors}");
+    }
+}
