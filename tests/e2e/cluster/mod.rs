@@ -1,6 +1,7 @@
 //! Three nodes under client load while a node is killed or frozen, or a backend stops.
 
 mod denials;
+mod deployments;
 mod gossip;
 mod late_network;
 mod limits;

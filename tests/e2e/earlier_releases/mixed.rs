@@ -7,7 +7,7 @@ use std::process::Command;
 use serde_json::{Value, json};
 use tidegate_cli::setup::keys;
 
-use super::{cli, is_admitted, previous_release, wait_for_value};
+use super::{cli, is_admitted, previous_release, request, wait_for_value};
 use crate::harness::backend::Backend;
 use crate::harness::host::Host;
 use crate::harness::server::{free_loopback_addr, temp_dir};
@@ -35,6 +35,33 @@ fn both_versions_share_membership_bans_and_a_rate_limit() {
     check_bans(&members);
     check_rate_limit(&members);
     check_membership(&members);
+}
+
+#[test]
+#[ignore = "release: needs the previous release"]
+fn split_reaches_both_versions_but_cannot_wait_for_the_previous_one() {
+    let Some(_permit) = acquire_permit(&[Requirement::EarlierReleases]) else { return };
+    let ([blue, green], dir) = (["blue", "green"].map(Backend::http), temp_dir());
+    let (blue_keys, green_keys) =
+        (format!("backends: ['{}']", blue.address()), format!("backends: ['{}']", green.address()));
+    let groups = format!("[{{ {blue_keys} }}, {{ {green_keys}, weight: 0 }}]");
+    let routes = format!("protocol: http, routes: [{{ name: shop, groups: {groups} }}]");
+    let members = start_members(dir.path(), &routes, &blue_keys);
+    check_membership(&members);
+    let expect_responder = |name: &str| {
+        for Member { node, open_port, .. } in &members {
+            let response = request(node, Ipv4Addr::LOCALHOST, *open_port, "");
+            assert!(response.contains(name), "{}: {response}", node.name);
+        }
+    };
+    for (member, expected) in members.iter().zip(["nothing was changed", "old1 runs an older"]) {
+        let error = member.node.cli("split open 0 1 --wait").unwrap_err();
+        assert!(error.contains(expected), "{error}");
+    }
+    expect_responder("blue");
+    let output = members[1].node.cli("split open 0 1").unwrap();
+    assert!(output.contains("old2 has not checked the groups"), "{output}");
+    expect_responder("green");
 }
 
 /// Starts two nodes of each version. `open_keys` and `limited_keys` configure their two rules.

@@ -2,7 +2,7 @@
 
 mod access_log;
 mod admin_access;
-mod alerts;
+pub(crate) mod alerts;
 pub(crate) mod dashboard;
 mod monitoring;
 pub(crate) mod otlp;

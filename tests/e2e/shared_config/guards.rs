@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
-use super::site::{REQUIREMENTS, Site, rules};
+use super::site::{REQUIREMENTS, Site, failing_rules, rules};
 use crate::harness::backend::Backend;
 use crate::harness::certs::Certs;
 use crate::harness::server::temp_dir;
@@ -58,15 +58,60 @@ fn dry_run_finds_a_disk_that_cannot_be_written() {
 
 #[test]
 #[ignore = "needs root"]
-fn probation_fails_if_an_address_stops_serving() {
+fn dead_backends_get_no_traffic_but_a_failed_probation_affects_it() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let site = Site::start(1);
     site.nodes[0].run("apply blue.yaml").expect(true, &[]);
     site.write("renamed.yaml", &rules(83, "").replace("name: web", "name: www"));
-    let expected = ["`www` no longer has an available", "traffic was affected", "ran on lb1"];
-    let text = site.nodes[0].run("apply renamed.yaml").expect(false, &expected);
+    let expected = ["`www` would have no available", "nothing was applied"];
+    site.nodes[0].run("apply renamed.yaml").expect(false, &expected);
+    site.wait_for_revision(1, "blue");
+
+    site.write("failing.yaml", &failing_rules(82, ""));
+    let expected = ["failed its probation", "traffic was affected", "ran on lb1"];
+    let text = site.nodes[0].run("apply failing.yaml").expect(false, &expected);
     assert!(!text.contains("nothing was applied"), "{text}");
     site.wait_for_revision(1, "blue");
+}
+
+/// Periodic checks never change a verdict during this test.
+#[test]
+#[ignore = "needs root"]
+fn apply_and_rollback_check_the_pools_that_gain_traffic() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let site = Site::start(2);
+    let check = "health_check: { type: http, interval: 1m, timeout: 5s, rise: 100, fall: 100 }";
+    for (file, weights) in [("old.yaml", [1, 0]), ("new.yaml", [0, 1])] {
+        let text = format!(
+            "upstreams:
+  - {{ name: old, backends: ['10.0.0.254:83'], {check} }}
+  - {{ name: new, backends: ['10.0.0.254:84'], {check} }}
+rules:
+  - {{ name: web, listen: '0.0.0.0:8080', protocol: http, routes: [{{ name: shop, groups: [
+      {{ upstream: old, weight: {} }}, {{ upstream: new, weight: {} }}] }}] }}
+",
+            weights[0], weights[1]
+        );
+        site.write(file, &text);
+    }
+    let start = |name, port| {
+        Backend::start(site.gateway(), ([10, 0, 0, 254], port).into(), name, &["--http"])
+    };
+    let (mut old, mut new, node) = (start("old", 83), start("new", 84), &site.nodes[0]);
+    node.run("apply old.yaml").expect(true, &[]);
+    new.kill();
+    let rejection = ["failed its health check", "`web/shop` would have no", "nothing was applied"];
+    node.run("apply new.yaml").expect(false, &rejection);
+    site.wait_for_revision(1, "old");
+
+    new.restart();
+    node.run("apply new.yaml").expect(true, &[]);
+    site.wait_for_revision(2, "new");
+    old.kill();
+    node.run("config rollback").expect(false, &rejection);
+    // Requests that already fail lose nothing.
+    new.kill();
+    node.run("config rollback").expect(true, &[]);
 }
 
 #[test]
@@ -74,7 +119,7 @@ fn probation_fails_if_an_address_stops_serving() {
 fn allow_missing_needs_a_majority_and_a_successful_probation() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = Site::start(3);
-    site.write("dead.yaml", &rules(83, ""));
+    site.write("dead.yaml", &failing_rules(82, ""));
     site.wait_for_voters(&[0, 1, 2]);
     site.nodes[2].kill();
     let lb1 = &site.nodes[0];
@@ -102,7 +147,7 @@ fn rollback_restores_addresses_that_no_longer_resolve() {
         }
         let mut site = Site::start(1);
         site.write("named.yaml", &rules(81, "").replace("10.0.0.254", "app.test"));
-        site.write("dead.yaml", &rules(83, ""));
+        site.write("dead.yaml", &failing_rules(82, ""));
         site.nodes[0].run("apply named.yaml").expect(true, &[]);
         fs::write(directory.path().join("hosts"), "").unwrap();
         // The resolver of a new process has nothing cached.
@@ -115,7 +160,7 @@ fn rollback_restores_addresses_that_no_longer_resolve() {
 
 #[test]
 #[ignore = "needs root"]
-fn probation_reports_why_requests_are_no_longer_served() {
+fn apply_reports_why_requests_would_not_be_served() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let site = Site::start(1);
     site.nodes[0].run("apply blue.yaml").expect(true, &[]);
@@ -128,7 +173,7 @@ fn probation_reports_why_requests_are_no_longer_served() {
         ("health_check: { type: http, expect_body: typo }", "backend 10.0.0.254:81"),
     ] {
         site.write("broken.yaml", &rules(81, &format!("    {setting}\n")));
-        let expected = format!("failed its probation: {cause} failed its health check (");
+        let expected = format!("REJECTED: {cause} failed its health check (");
         site.nodes[0].run("apply broken.yaml").expect(false, &[&expected]);
         site.wait_for_revision(1, "blue");
     }

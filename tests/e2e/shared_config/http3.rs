@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::net::{SocketAddr, TcpListener};
 use std::thread;
 
-use super::site::{REQUIREMENTS, Site, rules};
+use super::site::{REQUIREMENTS, Site, failing_rules, rules};
 use crate::harness::acquire_permit;
 use crate::harness::certs::Certs;
 use crate::protocols::http3::{NGTCP2, download, start_response};
@@ -17,15 +17,15 @@ fn download_continues_through_a_rolled_back_change_and_a_committed_change() {
     let (node, listen) = (&site.nodes[0], SocketAddr::from(([127, 0, 0, 1], 443)));
     let backend = node.host().run_inside(|| TcpListener::bind("127.0.0.1:0").unwrap());
     let (address, certificate) = (backend.local_addr().unwrap(), certs.yaml_pair("server"));
-    // Nothing listens on port 83, so that change fails its probation.
-    for (name, port, http3) in [("first", 81, true), ("dead", 83, false), ("next", 82, true)] {
+    for (name, port, http3) in [("first", 81, true), ("dead", 82, false), ("next", 82, true)] {
         let rule = format!(
             "  - {{ name: h3, listen: '{listen}', protocol: http, http3: {http3}, \
              tls: {{ {certificate}, handshake_timeout: 60s }}, \
              backends: ['{address}'], health_check: {{ type: none }}, \
              routes: [{{ match: {{ path: /name }}, respond: {{ status: 200, body: {name} }} }}] }}\n"
         );
-        site.write(&format!("{name}.yaml"), &rules(port, &rule));
+        let config = if name == "dead" { failing_rules(port, &rule) } else { rules(port, &rule) };
+        site.write(&format!("{name}.yaml"), &config);
     }
     let start_download = |path: &'static str| {
         let host = node.host();

@@ -33,7 +33,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use self::site::{REQUIREMENTS, Site, rules, runs};
+use self::site::{REQUIREMENTS, Site, failing_rules, rules, runs};
 use crate::harness::acquire_permit;
 use crate::harness::certs::Certs;
 use crate::harness::load::Load;
@@ -101,7 +101,7 @@ fn rejected_changes_leave_every_node_unchanged() {
         "port.yaml",
         &rules(82, "  - { listen: \"0.0.0.0:7000\", backends: [\"10.0.0.254:81\"] }\n"),
     );
-    site.write("dead.yaml", &rules(83, ""));
+    site.write("dead.yaml", &failing_rules(82, ""));
     site.write("wrong", "wrong");
     let _occupied = site.nodes[1].host().run_inside(|| TcpListener::bind("0.0.0.0:7000").unwrap());
     for (arguments, expected) in [

@@ -1,6 +1,6 @@
 //! Backend overrides during applies and rollbacks.
 
-use super::site::{REQUIREMENTS, Site, rules};
+use super::site::{REQUIREMENTS, Site, failing_rules};
 use crate::harness::acquire_permit;
 
 const BLUE: &str = "'10.0.0.254:81'";
@@ -17,7 +17,7 @@ fn only_a_committed_change_ends_a_removal() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let site = Site::start(3);
     site.write("both.yaml", &web_rule("protocol: http, backends: [LIST]", BOTH));
-    site.write("dead.yaml", &rules(83, ""));
+    site.write("dead.yaml", &failing_rules(82, ""));
     let node = &site.nodes[0];
     node.run("apply both.yaml").expect(true, &[]);
     node.run("backend remove 10.0.0.254:81").expect(true, &[]);
@@ -66,4 +66,27 @@ fn apply_during_maintenance_succeeds_and_keeps_the_drain() {
         node.run(command).expect(true, &["the drain of 10.0.0.254:81", "still applies"]);
         assert!(node.backend().is_err());
     }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn apply_of_unchanged_rules_names_the_overrides_that_contradict_them() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let site = Site::start(1);
+    let groups = "[{ backends: [LIST] }, { backends: ['10.0.0.254:82'], weight: 0 }]";
+    let keys = format!("protocol: http, routes: [{{ name: shop, groups: {groups} }}]");
+    site.write("shop.yaml", &web_rule(&keys, BOTH));
+    let node = &site.nodes[0];
+    for command in ["apply shop.yaml", "split web 1 3", "drain 10.0.0.254:81"] {
+        node.run(command).expect(true, &[]);
+    }
+    let split = "the split 1=1 2=3 of web/shop still applies instead of the configured 1=1 2=0";
+    for command in ["apply shop.yaml", "apply shop.yaml --dry-run"] {
+        node.run(command).expect(true, &[split, "the drain of 10.0.0.254:81 in web/shop"]);
+    }
+    for command in ["split web --reset", "undrain 10.0.0.254:81"] {
+        node.run(command).expect(true, &[]);
+    }
+    let text = node.run("apply shop.yaml").expect(true, &["nothing has changed"]);
+    assert!(!text.contains("still applies"), "{text}");
 }

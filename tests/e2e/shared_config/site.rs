@@ -344,3 +344,11 @@ pub(super) fn rules(backend_port: u16, extra: &str) -> String {
          backends: [\"10.0.0.254:{backend_port}\"]\n{extra}"
     )
 }
+
+/// Like [`rules`], plus a rule whose JWT keys cannot be fetched. The rules therefore run, and then
+/// fail their probation.
+pub(super) fn failing_rules(backend_port: u16, extra: &str) -> String {
+    rules(backend_port, extra)
+        + "  - { name: jwt, listen: '127.0.0.1:8089', protocol: http, backends: ['10.0.0.254:81'], \
+           auth: { jwt: { issuer: 'http://127.0.0.1:1', audience: api } } }\n"
+}

@@ -46,7 +46,7 @@ fn only_a_committed_change_moves_or_ends_flows() {
         // Paces the load.
         thread::sleep(Duration::from_millis(20));
     }
-    apply.join().unwrap().expect(false, &["failed its probation"]);
+    apply.join().unwrap().expect(false, &["lb2  REJECTED", "the new rules ran on lb1"]);
     site.wait_for_revision(1, "blue");
     assert_eq!(paths(), before);
 

@@ -226,3 +226,37 @@ fn old_process_exports_its_last_spans() {
     collector.span(json!({ "url.path": "/last" }));
     node.wait_for_metric("tidegate_spans_exported_total", &[], 4.0);
 }
+
+#[test]
+#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+fn split_waits_for_the_connections_of_an_old_process_and_cuts_them() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
+    let (blue, green, web) = (Backend::echo("blue"), Backend::echo("green"), free_loopback_addr());
+    let config = format!(
+        "workers: 1
+upstreams:
+  - {{ name: blue, backends: ['{}'] }}
+  - {{ name: green, backends: ['{}'] }}
+  - {{ name: shop, groups: [{{ upstream: blue, weight: 1 }}, {{ upstream: green, weight: 0 }}] }}
+rules: [{{ name: web, listen: '{web}', upstream: shop }}]",
+        blue.address(),
+        green.address()
+    );
+    let node = UpgradableNode::start("n", &config);
+    let mut held = EchoConnection::open(web).unwrap();
+    let old = node.upgrade();
+    let wait_for_error = |expected: &str| {
+        wait_until(expected, TIMEOUT, || {
+            let error = node.command("split shop blue=0 green=1 --wait --timeout 1ms").unwrap_err();
+            error.contains(expected).then_some(())
+        });
+    };
+    wait_for_error("has 1 connection in group blue");
+    assert_eq!(held.check_alive(), Ok(()));
+    signal(old, libc::SIGSTOP);
+    wait_for_error("has an old process that does not respond");
+    signal(old, libc::SIGCONT);
+    node.command("split shop blue=0 green=1 --cut-after 10ms").unwrap();
+    wait_for_close(&mut held);
+    assert_eq!(EchoConnection::open(web).unwrap().backend, "green");
+}

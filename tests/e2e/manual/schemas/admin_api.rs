@@ -236,7 +236,9 @@ rules:
         api.post(operation, &json!({ "key": "not an address" }), 404);
     }
 
-    api.post("splits", &json!({ "route": "web/api", "weights": { "1": 3, "2": 1 } }), 200);
+    for operation in ["splits/check", "splits", "splits/status", "splits/cut"] {
+        api.post(operation, &json!({ "route": "web/api", "weights": { "1": 3, "2": 1 } }), 200);
+    }
     assert_eq!(api.get("/api/v1/splits?route=web")["groups"][0]["weight"], 3);
     call_read_operations(&mut api);
     call_write_operations(&mut api, &a, &b);

@@ -8,7 +8,7 @@ mod cluster;
 mod grafana;
 mod kernel;
 mod node;
-mod replay;
+pub(crate) mod replay;
 mod traffic;
 
 use std::collections::BTreeSet;
@@ -17,7 +17,7 @@ use crate::harness::host::Host;
 use crate::harness::node::{DEFAULT_TIMEOUT, Node};
 use crate::harness::{Requirement, acquire_permit, paced, wait_until};
 
-const PROMTOOL: Requirement = Requirement::Tool("promtool", "prometheus");
+pub(crate) const PROMTOOL: Requirement = Requirement::Tool("promtool", "prometheus");
 const CURL: Requirement = Requirement::Tool("curl", "curl");
 const IP: Requirement = Requirement::Tool("ip", "iproute2");
 const NFT: Requirement = Requirement::Tool("nft", "nftables");

@@ -21,28 +21,28 @@ const MARGIN_EVALUATIONS: usize = 6;
 pub(super) type Scrape = BTreeMap<String, f64>;
 
 /// The scrapes of a scenario so far.
-pub(super) struct Timeline {
+pub(crate) struct Timeline {
     healthy: Scrape,
     failing: Vec<Scrape>,
 }
 
 /// A complete scenario. After its last scrape, gauges keep their values and counters keep growing at
 /// the rate of the last minute.
-pub(super) struct Replay(Timeline);
+pub(crate) struct Replay(Timeline);
 
 impl Timeline {
     /// Records the state before the failure.
-    pub(super) fn from_healthy(nodes: &[&Node]) -> Timeline {
+    pub(crate) fn from_healthy(nodes: &[&Node]) -> Timeline {
         Timeline { healthy: scrape(nodes), failing: Vec::new() }
     }
 
     /// Scrapes `nodes` as the next simulated minute. The series of an omitted node become stale.
-    pub(super) fn record(&mut self, nodes: &[&Node]) {
+    pub(crate) fn record(&mut self, nodes: &[&Node]) {
         self.failing.push(scrape(nodes));
     }
 
     /// Ends the scenario with the current state, which the replay then holds constant.
-    pub(super) fn finish_steady(self, nodes: &[&Node]) -> Replay {
+    pub(crate) fn finish_steady(self, nodes: &[&Node]) -> Replay {
         self.finish_repeating(nodes, || {})
     }
 
@@ -82,7 +82,7 @@ impl Replay {
     }
 
     /// Asserts that no alert is ever pending or firing.
-    pub(super) fn assert_silent(&self) {
+    pub(crate) fn assert_silent(&self) {
         let failing_minutes = self.0.failing.len() + MARGIN_EVALUATIONS;
         let end = format!("{}m", HEALTHY_EVALUATIONS + failing_minutes);
         let check = json!({ "expr": format!("count_over_time(ALERTS[{end}])"), "eval_time": end });

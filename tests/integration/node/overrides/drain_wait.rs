@@ -112,6 +112,8 @@ async fn wait_counts_requests_and_websockets_but_not_idle_connections() {
     let address = backend.address.to_string();
     expect_success(&node, &format!("{address} --route idle")).await;
     expect_timeout(&node, &address, "has 2 connections in web/stream, web/socket").await;
+    expect_success(&node, &format!("{address} --route socket --cut-after 10ms")).await;
+    expect_timeout(&node, &address, "has 1 connection in web/stream").await;
     expect_success(&node, &format!("{address} --cut")).await;
 }
 

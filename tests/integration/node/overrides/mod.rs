@@ -8,6 +8,7 @@ mod moved;
 mod routes;
 mod site;
 mod split_renames;
+mod split_wait;
 pub(super) mod splits;
 mod standalone;
 mod takeovers;

@@ -93,7 +93,10 @@ async fn split_names_a_node_that_it_leaves_without_backends() {
         TestNode::start(b, &unlisted).await,
     ];
     wait_for_convergence(&nodes).await;
-    expect_output(&nodes[0], "split site 0 1", "rejects all clients of the route").await;
+    let failure = format!("{b} has no available backend in group 2");
+    expect_output(&nodes[0], "split site 0 1", &failure).await;
+    assert_eq!(responder(&nodes[1], 1, "/", &[]).await, "old");
+    expect_output(&nodes[0], "split site 0 1 --force", "rejects all clients of the route").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
