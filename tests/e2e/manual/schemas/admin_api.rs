@@ -379,6 +379,9 @@ fn call_shared_config_operations(api: &mut Client, backend: &str) {
         send(admin, "POST /api/v1/config/apply", AUTH_HEADER, &" ".repeat((32 << 20) + 1));
     assert_eq!(oversized.status, 413);
     assert_eq!(api.get("/api/v1/config/history")["revisions"][0]["revision"], 1);
+    assert_eq!(api.get("/api/v1/config/diff?from=1")["to"], 1);
+    api.call("GET /api/v1/config/diff?from=1&to=2", AUTH_HEADER, &Value::Null, 404);
+    api.call("GET /api/v1/config/diff", AUTH_HEADER, &Value::Null, 400);
     assert_eq!(api.get("/api/v1/overview")["nodes"][0]["shared_config"]["revision"], 1);
     api.post("backup", &Value::Null, 200);
     api.post("backup?id=unknown", &Value::Null, 409);
