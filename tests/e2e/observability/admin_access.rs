@@ -105,6 +105,33 @@ fn visitor_reads_the_dashboard_and_signs_in_with_a_link_that_works_once() {
 }
 
 #[test]
+#[ignore = "release: expensive variant; needs chromium"]
+fn dashboard_shows_the_controls_of_the_tokens_role() {
+    let Some(_permit) = acquire_permit(&CHROMIUM) else { return };
+    let rules =
+        "state_dir: state\nrules:\n- { listen: '127.0.0.1:0', backends: ['127.0.0.1:1'] }\n";
+    let (node, browser) = (Node::start(Host::local(), "n", rules), Browser::start());
+    for (role, expected) in [("deploy", [true, false, false]), ("support", [false, false, true])] {
+        let token = node.cli(&format!("tokens create {role} --role {role}")).unwrap();
+        let signed_in = format!("Authorization: Bearer {}", token.lines().next().unwrap());
+        let response = request(node.admin, "POST /api/v1/session?link=true", &signed_in, "");
+        let (_, code) = response.split_once("\"sign_in_code\":\"").unwrap();
+        browser.open_as_visitor(&format!("http://{}/#sign-in={}", node.admin, &code[..32]));
+        let is_drawn = "document.querySelector('header #sign-out')?.checkVisibility() && \
+                        document.querySelector('#backends tbody tr')";
+        browser.wait_until("the session is shown", is_drawn);
+        let script = "return ['[data-act=drain]', '#ban', '#tail']\
+                      .map((part) => document.querySelector(part)?.checkVisibility() ?? false)";
+        assert_eq!(browser.run_script(script), serde_json::json!(expected), "{role}");
+        browser.click("header #sign-out");
+        browser.wait_until(
+            "the session has ended",
+            "document.querySelector('#read-only')?.innerText.includes('sign-in link')",
+        );
+    }
+}
+
+#[test]
 #[ignore = "waits 10 s: run with cargo test --test e2e -- --ignored"]
 fn tokens_of_deleted_files_are_reported_and_expire() {
     let Some(_permit) = acquire_permit(&[]) else { return };

@@ -5,10 +5,10 @@ use std::net::{SocketAddr, TcpStream};
 
 use tidegate_test_support::response::Response;
 
-use super::site::{Member, REQUIREMENTS, Site, rules};
+use super::site::{Member, REQUIREMENTS, Site, TIMEOUT, rules};
 use crate::earlier_releases::previous_release;
 use crate::harness::node::DEFAULT_TIMEOUT;
-use crate::harness::{Requirement, acquire_permit, wait_until};
+use crate::harness::{Requirement, acquire_permit, paced, wait_until};
 use crate::protocols::jwt::status;
 
 const AUTH: &str = "    auth: { api_keys: { store: customers } }\n";
@@ -161,6 +161,120 @@ fn new_node_of_the_previous_release_is_not_ready_without_the_rules_and_keys() {
         new.ip("rule delete ipproto udp dport 9090 blackhole");
         new.wait_for(|status| status["ready"] == true);
         assert_eq!(statuses(&site, &key), [200; 3]);
+    }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn deploy_and_support_tokens_run_their_commands_on_another_node() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let site = Site::start(2);
+    let [lb1, lb2] = &site.nodes[..] else { unreachable!() };
+    let settings = "    rate_limit:\n      \
+        - { key: user, limit: 1, window: 365d, plan: 'claim:plan', plans: { pro: 900, staff: exempt } }\n      \
+        - { key: rule, limit: 5000, window: 365d }\n    \
+        routes: [{ name: app, match: { path: /app }, groups: [{ backends: ['10.0.0.254:81'] }, \
+        { backends: ['10.0.0.254:82'] }] }]\n";
+    site.write("api.yaml", &rules(81, &format!("{AUTH}{settings}")));
+    lb1.run("apply api.yaml").expect(true, &[]);
+    let [acme, other] = ["acme --set plan=pro", "other"].map(|user| sign_up(&site, user));
+    sign_up(&site, "ops --set plan=staff");
+    create_role_tokens(&site);
+    let run = |role: &str, command: &str| lb2.run(&format!("{command} --token-file {role}"));
+
+    for (role, command) in [
+        ("deploy", "split web/app 1=0 2=100 --wait"),
+        ("deploy", "backend add --rule web 10.0.0.254:83"),
+        ("deploy", "backend weight --rule web 10.0.0.254:83 2"),
+        ("deploy", "drain 10.0.0.254:83 --wait"),
+        ("deploy", "undrain 10.0.0.254:83"),
+        ("deploy", "backend remove --rule web 10.0.0.254:83"),
+        ("support", "limits reset acme"),
+        ("support", "explain http://127.0.0.1:8080/app"),
+    ] {
+        let other_role = if role == "deploy" { "support" } else { "deploy" };
+        run(other_role, command)
+            .expect(false, &[&format!("requires the role `{role}` or `admin`")]);
+        run(role, command).expect(true, &[]);
+    }
+    for role in ["deploy", "support"] {
+        for command in ["status", "members", "split", "limits --all-nodes", "events"] {
+            run(role, command).expect(true, &[]);
+        }
+        for command in ["apply green.yaml", "config diff 1", "ban 192.0.2.1", "tokens list"] {
+            run(role, command).expect(false, &["requires the role `admin`"]);
+        }
+    }
+    run("support", "limits reset rule").expect(false, &["many clients share", "role `admin`"]);
+    lb2.run("limits reset rule").expect(true, &[]);
+    for (user, row) in
+        [("acme", "(plan pro),"), ("ops", "exempt (plan staff),"), ("other", " 1 per ")]
+    {
+        let table = run("support", &format!("limits show {user}")).expect(true, &[]);
+        let marked = Vec::from_iter(table.lines().filter(|line| line.contains("current")));
+        assert!(marked.len() == 1 && marked[0].contains(row), "{table}");
+    }
+
+    let tail = std::thread::spawn(lb2.command("tail --user acme -n 2 --json --token-file support"));
+    let send_both = || [&other, &acme].map(|key| lb1.host().run_inside(|| status(web(), key)));
+    wait_until(
+        "the tail has ended",
+        TIMEOUT,
+        paced(|| Some(send_both()).filter(|_| tail.is_finished())),
+    );
+    let entries = tail.join().unwrap().expect(true, &[]);
+    assert_eq!(entries.matches(r#""identity":"acme""#).count(), 2, "{entries}");
+}
+
+#[test]
+#[ignore = "release: needs root and the previous release"]
+fn previous_release_keeps_tokens_with_newer_roles_and_grants_them_nothing() {
+    let requirements = [&REQUIREMENTS[..], &[Requirement::EarlierReleases]].concat();
+    let Some(_permit) = acquire_permit(&requirements) else { return };
+    let mut site = Site::start(1);
+    site.add_configured_host().binary = Some(previous_release());
+    site.nodes[1].start();
+    site.wait_for_cluster();
+    site.nodes[0].run("apply blue.yaml").expect(true, &[]);
+    create_role_tokens(&site);
+    let check_previous = |node: &Member| {
+        node.wait_for(|status| status["ready"] == true);
+        node.run("tokens list").expect(true, &["deploy", "support", "read"]);
+        node.run("status --token-file read").expect(true, &[]);
+        for role in ["deploy", "support"] {
+            for command in ["status", "drain 10.0.0.254:81", "ban 192.0.2.1"] {
+                node.run(&format!("{command} --token-file {role}")).expect(false, &["token"]);
+            }
+        }
+    };
+    check_previous(&site.nodes[1]);
+    // A tail without `--user` still includes the earlier node.
+    let tail = std::thread::spawn(site.nodes[0].command("tail -n 1 --token-file support"));
+    wait_until(
+        "the tail has ended",
+        TIMEOUT,
+        paced(|| site.nodes[1].backend().ok().filter(|_| tail.is_finished())),
+    );
+    tail.join().unwrap().expect(true, &["lb2"]);
+
+    site.nodes.iter_mut().for_each(Member::kill);
+    let node = &mut site.nodes[0];
+    node.binary = Some(previous_release());
+    node.start();
+    check_previous(node);
+    node.run("tokens revoke support --min-copies 1").expect(true, &[]);
+    node.kill();
+    node.binary = None;
+    node.start();
+    node.wait_for_output("split --token-file deploy --json", "groups");
+    node.run("status --token-file support").expect(false, &["token"]);
+}
+
+/// Writes a token for each role to a file with the role's name.
+fn create_role_tokens(site: &Site) {
+    for role in ["read", "deploy", "support"] {
+        let output = site.nodes[0].run(&format!("tokens create {role} --role {role}"));
+        site.write(role, output.expect(true, &[]).lines().next().unwrap());
     }
 }
 

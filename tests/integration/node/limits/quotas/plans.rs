@@ -166,3 +166,30 @@ async fn override_of_zero_blocks_a_key_under_every_plan_and_keeps_its_usage() {
         assert_eq!(admitted_as(&node, "alice-pro").await, 4);
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn show_marks_the_plan_that_a_keys_file_gives_a_user_or_a_tenant() {
+    let dir = tempfile::tempdir().unwrap();
+    let rows = [(1, "alice,a,pro,"), (2, "alice,a,team,2001-01-01"), (3, "bob,b,,")];
+    let rows = rows.map(|(key, row)| format!("{key:064},{row}\n")).concat();
+    let file = dir.path().join("keys.csv");
+    std::fs::write(&file, format!("sha256,user,tenant,plan,expires\n{rows}")).unwrap();
+    let limit = "limit: 2, window: 30d, plan: 'claim:plan', plans: { pro: 6, team: 9 }";
+    let node = start(&format!(
+        "protocol: http, auth: {{ api_keys: {{ file: '{}' }} }}, routes: [{{ respond: 200 }}], \
+         rate_limit: [{{ key: user, {limit} }}, {{ key: 'claim:tenant', {limit} }}]",
+        file.display()
+    ))
+    .await;
+    for (name, expected) in [
+        ("alice", &[("user", Some("pro"))][..]),
+        ("a", &[("claim:tenant", Some("pro"))]),
+        ("bob", &[("user", None)]),
+        ("unknown", &[]),
+    ] {
+        let usage = key_usage(&node, KeyAction::Show, name, None).await;
+        let marked = usage.limits.iter().filter(|row| row.current);
+        let marked = Vec::from_iter(marked.map(|row| (row.by.as_str(), row.plan.as_deref())));
+        assert_eq!(marked, expected, "{name}");
+    }
+}
