@@ -1840,6 +1840,7 @@ components:
       properties:
         ready: {type: boolean}
         reasons: {type: array, items: {type: string}, description: Why the node is not ready.}
+        unknown: {type: array, items: {type: string}, description: The startup topics that may be outdated; omitted if there are none.}
 
     RequestExplanation:
       type: object

@@ -78,6 +78,10 @@ pub trait NodeApi: Handlers {
     fn collect_metrics(&self, out: &mut dyn Sink);
     /// `Err` with the reasons when `/readyz` should fail.
     fn check_ready(&self) -> Result<(), Vec<String>>;
+    /// The startup topics that may be outdated.
+    fn unknown_topics(&self) -> Vec<String> {
+        Vec::new()
+    }
     /// The current certificate of the admin listener.
     fn admin_certificate(&self) -> Option<Arc<Certificate>>;
     /// The state of `admin.token_file`.

@@ -39,6 +39,7 @@ pub(crate) fn node(name: &str) -> Arc<NodeHandles> {
         events: EventSink::default(),
         ticks: Ticks::new(time::now()),
         state_changes: Default::default(),
+        topics: Default::default(),
         peers: PeerClient::new(name.into(), None),
         cluster: None,
         standalone_store: None,

@@ -127,6 +127,26 @@ fn last_good_copy_keeps_a_lost_secret_but_not_a_replaced_one() {
 
 #[test]
 #[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+fn mistyped_secret_fails_readiness_until_it_is_corrected() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
+    let [a, mut b] = start_pair();
+    restart(&mut b, OTHER_SECRET);
+    wait_for_output(&b, "status", "no: locked out", 1);
+    wait_for_output(&b, "status", &format!("restart it with the same `{VARIABLE}`"), 1);
+    wait_for_output(&b, "status --json", "join_rejected", 1);
+    assert!(a.get("/readyz").is_some());
+
+    restart(&mut b, SECRET);
+    b.wait_ready();
+    wait_for_output(&b, "status", "current: overrides", 1);
+    // The new process of an upgrade inherits the states, although no peer is left to confirm them.
+    drop(a);
+    admin(&b, "upgrade").unwrap();
+    wait_for_output(&b, "status", "current: overrides", 1);
+}
+
+#[test]
+#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
 fn doctor_and_config_export_do_not_blame_the_file_for_an_unset_secret() {
     let Some(_permit) = acquire_permit(&[]) else { return };
     let gossip = free_loopback_addr();

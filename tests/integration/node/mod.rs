@@ -4,6 +4,7 @@
 mod access;
 mod admin;
 mod backends;
+mod barrier;
 mod cluster;
 mod docs;
 mod http;

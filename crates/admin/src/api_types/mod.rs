@@ -38,7 +38,7 @@ pub use requests::{Latency, Requests};
 pub use rules::{MirrorComparison, Route, Rule, Rules};
 pub use status::{
     CertificateStatus, ConfigStatus, FailingRule, GossipStatus, ReloadResult, StateStatus, Status,
-    TicketStatus, UnservedRule,
+    TicketStatus, TopicStatus, UnservedRule,
 };
 pub use upgrade::{DrainingProcess, NodeProcess, Upgraded};
 

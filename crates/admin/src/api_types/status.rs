@@ -298,6 +298,9 @@ pub struct GossipStatus {
     /// The likely cause, while this node receives nothing from its peers.
     #[serde(default)]
     pub alone: Option<String>,
+    /// Whether the node has its cluster's state, for each topic that it fetches at startup.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub topics: BTreeMap<String, TopicStatus>,
     /// The state directory; `None`: none is configured.
     #[serde(default)]
     pub state: Option<StateStatus>,
@@ -318,6 +321,20 @@ pub struct GossipStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, schemars(with = "String"))]
     pub outdated_keys_file: Option<String>,
+}
+
+/// Whether a node has fetched one part of its cluster's state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum TopicStatus {
+    /// The node has fetched the state from its peers.
+    Current,
+    /// No other node was running, so the node uses its own state.
+    Alone,
+    /// Another node may have newer state.
+    #[serde(other)]
+    Unknown,
 }
 
 /// The state directory.

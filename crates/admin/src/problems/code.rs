@@ -99,6 +99,8 @@ problem_codes! {
         "a fallback certificate is in use", "TidegateCertificateEnds";
     JoinRejected = "join_rejected", Gossip, "cannot join the cluster", "TidegateNodeAlone";
     NodeAlone = "node_alone", Gossip, "receives no messages from its peers", "TidegateNodeAlone";
+    ClusterStateUnknown = "cluster_state_unknown", Other,
+        "the cluster state may be outdated", "Unknown-cluster-state";
     NodeCloned = "node_cloned", Gossip,
         "another process uses the same node ID", "TidegateClonedNode";
     KeyFileRejected = "key_file_rejected", Keys,

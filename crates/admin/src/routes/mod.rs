@@ -300,11 +300,15 @@ pub fn readiness_probe_response(api: &dyn NodeApi) -> HttpResponse {
 }
 
 fn readyz_response(api: &dyn NodeApi) -> HttpResponse {
-    match api.check_ready() {
-        Ok(()) => json(StatusCode::OK, &json!({ "ready": true, "reasons": [] })),
+    let (status, mut body) = match api.check_ready() {
+        Ok(()) => (StatusCode::OK, json!({ "ready": true, "reasons": [] })),
         Err(reasons) => {
-            let body = json!({ "ready": false, "reasons": reasons });
-            json(StatusCode::SERVICE_UNAVAILABLE, &body)
+            (StatusCode::SERVICE_UNAVAILABLE, json!({ "ready": false, "reasons": reasons }))
         }
+    };
+    let unknown = api.unknown_topics();
+    if !unknown.is_empty() {
+        body["unknown"] = unknown.into();
     }
+    json(status, &body)
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::layout::{KeyValueLines, short_digest};
 use super::overrides::override_lines;
 use super::reload::change_lines;
+use crate::api_types::TopicStatus::{Alone, Current, Unknown};
 use crate::api_types::{
     AcmeProblemKind, AcmeStatus, Backends, DrainingProcess, GossipStatus, ProblemKind, Rules,
     Status, UnservedRule,
@@ -252,6 +253,14 @@ fn add_gossip_lines(gossip: &GossipStatus, lines: &mut KeyValueLines) {
     };
     let noun = if gossip.alive == 1 { "node" } else { "nodes" };
     lines.add("cluster", &format!("{} {noun} alive{failed}", gossip.alive));
+    let mut label = "cluster state";
+    for (status, text) in [(Unknown, "UNKNOWN"), (Alone, "alone"), (Current, "current")] {
+        let topics = gossip.topics.iter().filter(|(_, other)| **other == status);
+        let names = Vec::from_iter(topics.map(|(name, _)| name.as_str())).join(", ");
+        if !names.is_empty() {
+            lines.add(std::mem::take(&mut label), &format!("{text}: {names}"));
+        }
+    }
     for peer in &gossip.absent {
         let label = if peer.maintenance { "maintenance" } else { "ABSENT" };
         lines.add(label, &format!("{} is expected, but not in the cluster", peer.name));

@@ -113,6 +113,10 @@ impl NodeApi for AdminView {
         }
     }
 
+    fn unknown_topics(&self) -> Vec<String> {
+        self.with_api(|api| api.node.topics.lock().unknown())
+    }
+
     fn admin_certificate(&self) -> Option<Arc<Certificate>> {
         self.with_api(|api| api.node.config.plan().admin.tls.clone())
     }

@@ -147,6 +147,8 @@ impl QueryServer {
             PeerQuery::DeleteFallback(name) => {
                 to_json(&self.api.commands.renewals.delete_local_fallback(&name).await)
             }
+            PeerQuery::Topics => to_json(&*self.api.node.topics.lock()),
+            PeerQuery::OverridesHash => to_json(&self.delivery.overrides.digest().hash),
             PeerQuery::Time => to_json(&time::unix_ms()),
             PeerQuery::LimitedClients { rule } => {
                 to_json(&self.limited.limited_clients(rule.as_deref()))

@@ -156,6 +156,7 @@ pub(super) async fn assemble(
             events: rule_deps.events.clone(),
             ticks: Ticks::new(phase.started),
             state_changes: Default::default(),
+            topics: Default::default(),
             name,
             phase,
             config,

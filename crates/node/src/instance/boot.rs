@@ -13,10 +13,10 @@ use crate::admin::node_api::AdminView;
 use crate::admin::overview::{itemized_overview, record_traffic};
 use crate::admin::peer_queries::serve_peer_queries;
 use crate::admin::servers::ControlListeners;
+use crate::barrier::{Barrier, OverridesTopic, StartupTopic};
 use crate::change::user_names::RuleUsers;
 use crate::instance::Node;
 use crate::lifecycle::boot_error::BootError;
-use crate::lifecycle::startup_wait::wait_for_peers;
 use crate::lifecycle::upgrade::Takeover;
 use crate::overrides::updates::close_connections_on_notify;
 use crate::peers::exchange;
@@ -147,6 +147,9 @@ impl Node {
         if let Some(listeners) = control_listeners {
             self.serve_control_listeners(listeners);
         }
+        if let (Some(barrier), Some(_)) = (self.barrier.get(), &self.core.node.cluster) {
+            tasks.spawn("barrier", Barrier::follow(Arc::downgrade(barrier)));
+        }
         self.serving.override_updates.spawn(tasks);
         exchange::spawn(tasks, &self.core.node, &self.serving.usage_ids);
         self.serving.usage_ids.spawn_reviews(tasks);
@@ -201,22 +204,28 @@ impl Node {
         let mut listeners = self.core.listeners.lock().await;
         let mut pending = self.changes.activator.publish_plan(plan, &mut listeners, None).await?;
         let flows = self.upgrades.flows.expect_flows(takeover);
+        let usage_ids = self.serving.usage_ids.startup_topic();
+        let barrier = self.barrier.get_or_init(|| self.create_barrier(usage_ids.clone()));
         if let Some(takeover) = takeover {
             let transfers = self.core.rule_deps.usage_ids().transfers;
-            Box::pin(self.upgrades.successor.take_over(takeover, &mut pending, &self.tasks))
-                .await
-                .map_err(BootError::Takeover)?;
+            Box::pin(self.upgrades.successor.take_over(
+                takeover,
+                &mut pending,
+                barrier,
+                &self.tasks,
+            ))
+            .await
+            .map_err(BootError::Takeover)?;
             pending.reconfigure(&self.core.node.config.boot_plan.tcp);
             Box::pin(self.serving.usage_ids.open_at_startup(&transfers)).await;
-        } else if let Some(cluster) = &self.core.node.cluster {
-            wait_for_peers(|| cluster.startup_sync()).await;
-            Box::pin(self.core.node.peers.wait_until_known()).await;
+        } else if self.core.node.cluster.is_some() {
+            self.services.start(&self.tasks, Startup::Joining).await;
+            Box::pin(barrier.wait()).await;
             self.serving.bans.publish_bans();
-            Box::pin(self.serving.usage_ids.adopt_at_startup()).await;
-            self.services.start(&self.tasks, Startup::Joined).await;
+            Box::pin(usage_ids.open_transfers()).await;
         }
         if takeover.is_none() {
-            Box::pin(self.changes.moved_pools.inherit_overrides_at_startup()).await;
+            self.changes.moved_pools.inherit_overrides_at_startup();
             self.changes.moved_pools.inherit_choices_at_startup();
         }
         self.features.quic_resets.update_reset_policy();
@@ -225,6 +234,14 @@ impl Node {
         flows.receive(held, &self.core.workers).await;
         self.services.start(&self.tasks, Startup::Accepting).await;
         Ok(())
+    }
+
+    fn create_barrier(&self, usage_ids: Arc<dyn StartupTopic>) -> Arc<Barrier> {
+        let (node, overrides) = (self.core.node.clone(), self.core.overrides.clone());
+        let mut topics = self.services.startup_topics();
+        topics.push(Arc::new(OverridesTopic { node, overrides }));
+        topics.push(usage_ids);
+        Arc::new(Barrier::new(self.core.node.clone(), topics, self.features.survey.absence_check()))
     }
 
     fn serve_control_listeners(&self, listeners: ControlListeners) {

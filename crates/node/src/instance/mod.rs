@@ -9,7 +9,7 @@ mod tests;
 mod wiring;
 
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use futures_util::future::BoxFuture;
 use tidegate_config::{FileFingerprints, Plan};
@@ -20,6 +20,7 @@ use tidegate_net::tls::ManagedCertificates;
 pub(crate) use self::boot::RunLoop;
 pub(crate) use self::run_loop::ConfigFiles;
 use self::wiring::{Admin, Changes, Core, Features, Lifecycle, Serving, Stores, Upgrades};
+use crate::barrier::Barrier;
 use crate::change::reload::{ReloadOutcome, Trigger};
 use crate::lifecycle::drain::DrainOutcome;
 use crate::services::Services;
@@ -30,6 +31,8 @@ use crate::state::Tasks;
 pub struct Node {
     // Fields are dropped in this order. Each group uses only the groups below it.
     tasks: Tasks,
+    /// Set once the first plan is loaded.
+    barrier: OnceLock<Arc<Barrier>>,
     admin: Admin,
     upgrades: Upgrades,
     lifecycle: Lifecycle,
@@ -63,6 +66,7 @@ impl Node {
             Admin::connect(&core, &stores, &serving, &features, &changes, &services, &lifecycle);
         Node {
             tasks: Tasks::default(),
+            barrier: OnceLock::new(),
             admin,
             upgrades,
             lifecycle,

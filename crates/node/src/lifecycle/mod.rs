@@ -9,5 +9,4 @@ pub(crate) mod requests;
 pub(crate) mod run;
 pub(crate) mod service_manager;
 pub(crate) mod signals;
-pub(crate) mod startup_wait;
 pub(crate) mod upgrade;

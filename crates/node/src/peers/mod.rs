@@ -2,7 +2,6 @@
 
 pub(crate) mod exchange;
 pub(crate) mod fanout;
-mod join_wait;
 pub(crate) mod large_responses;
 pub(crate) mod peer_calls;
 pub(crate) mod peer_channels;

@@ -126,6 +126,10 @@ pub(crate) enum PeerQuery {
     MaintenanceRecords(Vec<MaintenanceRecord>),
     /// Whether the node is ready, and is not about to enter maintenance.
     StaysReady,
+    /// Whether the node has its cluster's state, for each topic of the startup barrier.
+    Topics,
+    /// The hash of the node's overrides.
+    OverridesHash,
     /// The node's views of its `active_standby` pools.
     ActiveBackends,
     /// Requests the remaining load of a drained backend on the node.

@@ -92,9 +92,9 @@ pub(crate) enum Startup {
     Created,
     /// Peers can connect to the TLS channels.
     Reachable,
-    /// The first plan is loaded, and the node has waited for its peers. A standalone node and the
-    /// new process of an upgrade skip this step.
-    Joined,
+    /// The first plan is loaded, and the barrier fetches the startup topics next. A standalone node
+    /// and the new process of an upgrade skip this step.
+    Joining,
     /// The node has the state of its predecessor or its peers, and opens the listeners next.
     Opening,
     /// The listeners of the rules are open.

@@ -43,6 +43,7 @@ pub(crate) use self::lifecycle::{
     UpgradeCheck, done,
 };
 use crate::replicated::EncodedRecords;
+use crate::state::TopicStates;
 use certificate_fallbacks::SavedCertificate;
 use discovery::EmptyServices;
 use floating_ips::InheritedAddress;
@@ -92,6 +93,9 @@ pub(crate) struct InheritedState {
     pub(crate) discovery: Vec<SavedList>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) purges: Option<PurgeSnapshot>,
+    /// The results of the startup barrier. Version 0.8.0 has none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) topics: Option<TopicStates>,
     /// The peers that have locked this node out.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) rejecting_peers: Vec<SocketAddr>,

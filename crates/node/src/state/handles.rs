@@ -3,13 +3,14 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tidegate_base::common::NodeName;
 use tidegate_base::common::events::EventSink;
 use tidegate_cluster::overrides::OverrideKey;
 use tidegate_cluster::state::StandaloneStore;
 use tidegate_cluster::{Cluster, InheritedIdentity};
 
-use super::{ActiveConfig, Phase, Ticks};
+use super::{ActiveConfig, Phase, Ticks, TopicStates};
 use crate::peers::peer_calls::PeerClient;
 use crate::storage::changes::StateChanges;
 
@@ -25,6 +26,8 @@ pub(crate) struct NodeHandles {
     pub(crate) ticks: Ticks,
     pub(crate) state_changes: Arc<StateChanges>,
     pub(crate) peers: PeerClient,
+    /// The results of the startup barrier.
+    pub(crate) topics: Mutex<TopicStates>,
     /// `None` on a standalone node.
     pub(crate) cluster: Option<Arc<Cluster>>,
     /// `None` in a cluster, and without `state_dir`.

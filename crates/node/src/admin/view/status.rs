@@ -295,6 +295,7 @@ impl StatusView {
             ),
             (Some(primary_key), None) => format!("primary key {primary_key}"),
         };
+        let topics = self.node.topics.lock().to_api();
         api_types::GossipStatus {
             address: cluster.address().to_string(),
             authenticated: metrics.authenticated,
@@ -307,6 +308,7 @@ impl StatusView {
             setting_differences: self.attendance.setting_differences(),
             fault: cluster.join_error().or_else(|| self.state_owner.as_deref()?.conflict()),
             alone: cluster.isolation_reason(),
+            topics,
             state: self
                 .state_dir()
                 .map(|dir| api_types::StateStatus { dir, error: cluster.state_write_error() }),

@@ -1,14 +1,16 @@
 //! Copies overrides between this node's pools and those of another configuration: the next one, the
 //! one before a restart or upgrade, or a peer's.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tidegate_base::common::{NodeName, RuleName, time};
 use tidegate_cluster::MemberView;
 use tidegate_cluster::overrides::Overrides;
+use tidegate_config::Plan;
 use tidegate_proxy::Snapshot;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
@@ -19,6 +21,7 @@ use super::new_pools::inherited_drains;
 use super::renames::renamed_drains;
 use super::store::LayoutStore;
 use super::uses_upstream;
+use crate::barrier::{StartupTopic, wait_for_gossip};
 use crate::change::pool_map::{PlanChange, PoolMap};
 use crate::change::route_table::{RouteTable, is_upstream};
 use crate::change::snapshots::SnapshotPublisher;
@@ -48,6 +51,8 @@ pub(crate) struct MovedPools {
     layout_store: LayoutStore,
     pub(super) pool_overrides: Arc<PoolOverrides>,
     snapshots: Arc<SnapshotPublisher>,
+    /// The routes of the peers with other configurations, which the startup barrier has fetched.
+    startup_tables: Mutex<HashMap<NodeName, RouteTable>>,
 }
 
 /// Keeps the overrides equal on nodes before and after a move. This covers the commands that could
@@ -101,6 +106,8 @@ async fn save_layouts(moves: Weak<MovedPools>) {
     }
 }
 
+type PeerTables = Vec<(NodeName, Result<Option<RouteTable>, PeerError>)>;
+
 /// The result of [`MovedPools::sync_moves_with_peers`].
 struct PeerSync {
     /// Lines to append to a command's response.
@@ -116,7 +123,8 @@ impl MovedPools {
         pool_overrides: Arc<PoolOverrides>,
         snapshots: Arc<SnapshotPublisher>,
     ) -> Self {
-        MovedPools { node, overrides, layout_store, pool_overrides, snapshots }
+        let startup_tables = Mutex::default();
+        MovedPools { node, overrides, layout_store, pool_overrides, snapshots, startup_tables }
     }
 
     /// Checks that the overrides can follow the backends that move in `map`.
@@ -188,13 +196,19 @@ impl MovedPools {
 
     /// Copies and applies the overrides of the backends that moved while this node was stopped.
     /// The caller must hold the `listeners` lock.
-    pub(crate) async fn inherit_overrides_at_startup(&self) {
+    pub(crate) fn inherit_overrides_at_startup(&self) {
+        let tables = std::mem::take(&mut *self.startup_tables.lock());
         if !self.has_overrides() {
             return;
         }
         let saved = self.saved_layout();
         if saved.is_none() && self.pool_overrides.has_backend_overrides() {
-            self.inherit_from_peers().await;
+            // The configuration of a new node counts as an edit of the peers' configurations.
+            for remote in tables.values() {
+                let map =
+                    PoolMap::between(remote.clone(), RouteTable::of(&self.node.config.plan()));
+                self.issue_copies(self.copies_with_new_pools(&map, None));
+            }
         }
         // Without a saved layout, the peers' layouts are more reliable than an assumed one.
         // The exception is a cluster whose nodes all start from state from before 0.3.0.
@@ -211,7 +225,9 @@ impl MovedPools {
             self.issue_copies(copies);
         }
         if self.may_have_moved_overrides() {
-            self.sync_moves_with_peers().await;
+            self.sync_moves(
+                tables.into_iter().map(|(peer, table)| (peer, Ok(Some(table)))).collect(),
+            );
         }
         self.pool_overrides
             .sync_pool_overrides(&self.node.config.plan(), &self.node.config.snapshot());
@@ -228,18 +244,8 @@ impl MovedPools {
         timeout(INLINE_SYNC_TIMEOUT, sync).await.map(|sync| sync.warnings).unwrap_or_default()
     }
 
-    /// Regards the configuration of a new node as an edit of the peers' configurations.
-    async fn inherit_from_peers(&self) {
-        for (_, table) in self.peer_tables().await {
-            if let Ok(Some(remote)) = table {
-                let map = PoolMap::between(remote, RouteTable::of(&self.node.config.plan()));
-                self.issue_copies(self.copies_with_new_pools(&map, None));
-            }
-        }
-    }
-
     /// The routes of the peers that run another configuration.
-    async fn peer_tables(&self) -> Vec<(NodeName, Result<Option<RouteTable>, PeerError>)> {
+    async fn peer_tables(&self) -> PeerTables {
         if !self.has_differing_peer() {
             return Vec::new();
         }
@@ -257,8 +263,11 @@ impl MovedPools {
 
     /// Copies overrides to and from the pools of the peers that run another configuration.
     async fn sync_moves_with_peers(&self) -> PeerSync {
+        self.sync_moves(self.peer_tables().await)
+    }
+
+    fn sync_moves(&self, tables: PeerTables) -> PeerSync {
         let mut sync = PeerSync { warnings: String::new(), is_complete: true };
-        let tables = self.peer_tables().await;
         if tables.is_empty() {
             return sync;
         }
@@ -390,8 +399,45 @@ impl Service for Arc<MovedPools> {
         done()
     }
 
+    fn startup_topic(&self) -> Option<Arc<dyn StartupTopic>> {
+        Some(self.clone())
+    }
+
     fn state_file(&self) -> Option<Arc<StateFile>> {
         Some(self.layout_store.file.clone())
+    }
+}
+
+impl StartupTopic for MovedPools {
+    fn name(&self) -> &'static str {
+        "pool_layouts"
+    }
+
+    fn is_needed(&self, plan: &Plan) -> bool {
+        !plan.rules.is_empty()
+    }
+
+    fn fetch<'a>(&'a self, peer: &'a MemberView) -> Hook<'a, bool> {
+        Box::pin(async move {
+            let unless_digest = self.node.config.plan().digest.clone();
+            // A layout matters only for overrides, which gossip may still be fetching.
+            if peer.config_digest == unless_digest
+                || wait_for_gossip(&self.node).await && !self.has_overrides()
+            {
+                return true;
+            }
+            let query = PeerQuery::PoolLayout { unless_digest };
+            let result = self.node.peers.call_one::<Option<PoolLayout>>(&peer.name, &query).await;
+            let Ok(layout) = result else { return false };
+            let Some(layout) = layout else { return true };
+            let (peer, table) = (peer.name.clone(), layout.into_table());
+            if !self.node.phase.is_serving() {
+                self.startup_tables.lock().insert(peer, table);
+            } else if self.may_have_moved_overrides() {
+                self.sync_moves(vec![(peer, Ok(Some(table)))]);
+            }
+            true
+        })
     }
 }
 

@@ -1,33 +1,30 @@
 //! Compares the node's IDs with those of its peers, and rebuilds its limiters if it adopts others.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use tidegate_base::common::time;
-use tidegate_cluster::{Cluster, MemberView};
+use tidegate_base::common::{NodeId, time};
+use tidegate_cluster::MemberView;
+use tidegate_config::Plan;
+use tidegate_limits::usage_ids::UsageIds;
 use tidegate_limits::usage_layout::{UsageLayout, UsageTransfer};
 use tidegate_limits::{LevelSink as _, LimiterRegistry};
 use tokio::sync::watch;
-use tokio::time::sleep;
 
 use super::agreement::{self, PeerIds};
 use super::comparison::find_moves;
 use super::former_rules;
 use super::transfers::follow_requests;
+use crate::barrier::StartupTopic;
 use crate::change::snapshots::SnapshotPublisher;
 use crate::peers::exchange::{Exchange, Outcome, Topic};
-use crate::peers::peer_calls::{PeerQuery, Target};
+use crate::peers::peer_calls::PeerQuery;
 use crate::state::NodeHandles;
 
 const LOG_TARGET: &str = "tidegate::node::usage_ids";
-
-/// Maximum number of peers that a starting node of a large cluster queries.
-const MAX_STARTUP_PEERS: usize = 3;
-/// How long a starting node repeats a query that no peer accepts.
-const STARTUP_TIMEOUT: Duration = Duration::from_secs(2);
-const STARTUP_RETRY_DELAY: Duration = Duration::from_millis(25);
 
 /// Makes all nodes count under the same IDs.
 pub(crate) struct UsageIdSync {
@@ -51,55 +48,9 @@ impl UsageIdSync {
         self.limiters.usage_ids().unwrap_or_default().layout
     }
 
-    /// Adopts the IDs of the peers before the node serves clients. The caller holds the `listeners` lock.
-    pub(crate) async fn adopt_at_startup(&self) {
-        let Some(cluster) = &self.node.cluster else { return };
-        let own = self.limiters.usage_ids().unwrap_or_default();
-        let mut transfers = BTreeSet::from_iter(own.transfers.iter().copied());
-        // A silent peer would delay the start for nothing. The exchange follows in any case.
-        if own.lists.is_empty() {
-            return;
-        }
-        // A peer may be busy, and the local list of members lags behind gossip.
-        let deadline = time::now() + STARTUP_TIMEOUT;
-        while !self.adopt_from_peers(cluster, &mut transfers).await && time::now() < deadline {
-            sleep(STARTUP_RETRY_DELAY).await;
-        }
-        self.open_at_startup(&Vec::from_iter(transfers)).await;
-    }
-
-    /// Returns false if the node has active peers, but has learned the IDs of none. A node that is new
-    /// to the cluster regards its rules as an edit of the peers' rules, and adds the `transfers`.
-    async fn adopt_from_peers(
-        &self,
-        cluster: &Cluster,
-        transfers: &mut BTreeSet<UsageTransfer>,
-    ) -> bool {
-        let target = Target::Sample(&mut |peers| peers.truncate(MAX_STARTUP_PEERS));
-        let responses = self.node.peers.call::<PeerIds>(target, &PeerQuery::UsageIds).await;
-        if responses.is_empty() && !cluster.has_active_peer() {
-            return true;
-        }
-        let (members, own) = (cluster.members(), self.limiters.usage_ids().unwrap_or_default());
-        let mut known = Vec::new();
-        for response in responses {
-            if let Some(peer) = members.iter().find(|member| member.name == response.node)
-                && let Ok(mut ids) = response.result
-            {
-                if own.is_tentative
-                    && let Ok(layout) =
-                        self.node.peers.call_one(&peer.name, &PeerQuery::UsageLayout).await
-                {
-                    ids = ids.with_layout(layout, &own);
-                }
-                self.adopt(peer, &ids);
-                known.push(ids);
-            }
-        }
-        if own.is_tentative {
-            transfers.extend(known.iter().flat_map(|ids| self.follow_peer(ids)));
-        }
-        !known.is_empty()
+    pub(crate) fn startup_topic(self: &Arc<Self>) -> Arc<UsageIdTopic> {
+        let (initial, edited) = Default::default();
+        Arc::new(UsageIdTopic { sync: Arc::clone(self), initial, edited })
     }
 
     /// Remembers the former rules of `peer`, and returns the transfers from its limits.
@@ -142,5 +93,63 @@ impl Exchange for UsageIdSync {
         let _guard = self.snapshots.listeners.lock().await;
         self.adopt(peer, &ids);
         Outcome::Done
+    }
+}
+
+/// Adopts the IDs of the peers before the node serves clients.
+pub(crate) struct UsageIdTopic {
+    sync: Arc<UsageIdSync>,
+    /// The IDs before the node has adopted any.
+    initial: OnceLock<UsageIds>,
+    /// The peers of a node that is new to the cluster. It regards its rules as an edit of theirs.
+    edited: Mutex<BTreeMap<NodeId, PeerIds>>,
+}
+
+impl UsageIdTopic {
+    /// Opens the transfers of the edits that the node starts with. Call it after the barrier.
+    pub(crate) async fn open_transfers(&self) {
+        let mut transfers = BTreeSet::from_iter(self.initial().transfers.iter().copied());
+        let edited = std::mem::take(&mut *self.edited.lock());
+        transfers.extend(edited.values().flat_map(|ids| self.sync.follow_peer(ids)));
+        self.sync.open_at_startup(&Vec::from_iter(transfers)).await;
+    }
+
+    fn initial(&self) -> &UsageIds {
+        self.initial.get_or_init(|| self.sync.limiters.usage_ids().unwrap_or_default())
+    }
+
+    /// The starting node holds the `listeners` lock.
+    async fn adopt_at_startup(&self, peer: &MemberView) -> Option<()> {
+        let (own, peers) = (self.initial(), &self.sync.node.peers);
+        let mut ids: PeerIds = peers.call_one(&peer.name, &PeerQuery::UsageIds).await.ok()?;
+        if own.is_tentative
+            && let Ok(layout) = peers.call_one(&peer.name, &PeerQuery::UsageLayout).await
+        {
+            ids = ids.with_layout(layout, own);
+        }
+        self.sync.adopt(peer, &ids);
+        if own.is_tentative {
+            self.edited.lock().insert(peer.node_id, ids);
+        }
+        Some(())
+    }
+}
+
+impl StartupTopic for UsageIdTopic {
+    fn name(&self) -> &'static str {
+        "usage_ids"
+    }
+
+    fn is_needed(&self, _plan: &Plan) -> bool {
+        self.sync.limiters.usage_ids().is_some_and(|ids| !ids.lists.is_empty())
+    }
+
+    fn fetch<'a>(&'a self, peer: &'a MemberView) -> BoxFuture<'a, bool> {
+        Box::pin(async move {
+            match self.sync.node.phase.is_serving() {
+                true => Arc::clone(&self.sync).exchange(peer).await != Outcome::Failed,
+                false => self.adopt_at_startup(peer).await.is_some(),
+            }
+        })
     }
 }

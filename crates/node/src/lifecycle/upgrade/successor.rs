@@ -25,12 +25,13 @@ use super::monitor::ProcessMonitor;
 use super::protocol::{Handover, Membership, Offer, Prepared, Request};
 use super::state;
 use super::takeover::{PREDECESSOR_GONE, Takeover};
+use crate::barrier::Barrier;
+use crate::barrier::search::DEADLINE;
 use crate::change::check::{Change, ChangeCheck};
 use crate::change::moved_pools::MovedPools;
 use crate::change::snapshots::SnapshotPublisher;
 use crate::change::warnings::{Activation, limit_warnings, running_limits};
 use crate::lifecycle::requests::RunRequests;
-use crate::lifecycle::startup_wait::wait_for_peers;
 use crate::listeners::{PendingListeners, listen_addresses};
 use crate::overrides::bans::BanEnforcer;
 use crate::overrides::pools::PoolOverrides;
@@ -69,6 +70,7 @@ impl Successor {
         &self,
         takeover: &Takeover,
         bound: &mut PendingListeners,
+        barrier: &Barrier,
         tasks: &Tasks,
     ) -> Result<(), String> {
         let adopted = bound.quic.adopt(&self.sockets, &takeover.offer.quic_listeners);
@@ -150,12 +152,14 @@ impl Successor {
         }
         let committed = Arc::new(Notify::new());
         self.monitor.supervise(previous, (early_requests, requests), Arc::clone(&committed), tasks);
-        if takeover.offer.node.is_none()
-            && let Some(cluster) = &self.node.cluster
-        {
-            // A standalone node has none of the cluster's state to hand over.
-            wait_for_peers(|| cluster.startup_sync()).await;
+        if takeover.offer.node.is_none() && self.node.cluster.is_some() {
+            // A standalone node has none of the cluster's state to hand over. The previous process
+            // does not wait for a long transfer.
+            let _ = timeout(2 * DEADLINE, barrier.wait()).await;
             self.bans.publish_bans();
+        } else {
+            let inherited = self.node.topics.lock().clone();
+            barrier.restart(&inherited);
         }
         let pending = takeover.pending.lock().take();
         if let Some(responder) = pending {

@@ -3,16 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::StreamExt as _;
-use futures_util::stream::FuturesUnordered;
-use rand::seq::IndexedRandom as _;
 use tidegate_base::common::metrics::Sink;
-use tidegate_base::common::time;
 use tidegate_config::Plan;
 
 use super::context::{AcmeService, Context};
 use super::scheduler;
+use super::startup::CertificateTopic;
 use super::state::Acme;
+use crate::barrier::StartupTopic;
 use crate::lifecycle::boot_error::BootError;
 use crate::metrics::certificates::collect_acme;
 use crate::peers::exchange;
@@ -22,10 +20,6 @@ use crate::services::{
 use crate::state::Tasks;
 use crate::storage::paths::path_differs;
 
-/// How long a starting node waits for certificates from its peers.
-const FETCH_TIMEOUT: Duration = Duration::from_secs(1);
-/// Number of peers that it requests them from.
-const FETCH_PEERS: usize = 3;
 /// Maximum wait for the records to reach the disk in an upgrade.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -38,7 +32,6 @@ impl Service for Arc<AcmeService> {
                 let handler = move |request, _| std::future::ready(((), context.respond(request)));
                 tasks.spawn("ACME peers", async move { channel.serve(handler).await });
             }
-            (Startup::Joined, _) => return Box::pin(context.fetch_certificates()),
             (Startup::Serving, _) => {
                 exchange::spawn(tasks, &self.node, self);
                 tasks.spawn("ACME on demand", context.clone().admit_names());
@@ -48,6 +41,10 @@ impl Service for Arc<AcmeService> {
             _ => {}
         }
         done()
+    }
+
+    fn startup_topic(&self) -> Option<Arc<dyn StartupTopic>> {
+        Some(Arc::new(CertificateTopic::new(Context::of(self))))
     }
 
     fn drain<'a>(&'a self, step: Drain) -> Hook<'a> {
@@ -126,40 +123,6 @@ impl Acme {
 }
 
 impl Context {
-    /// Fetches missing and expired certificates from peers, so that the first clients of a new node
-    /// do not get a self-signed one.
-    async fn fetch_certificates(self) {
-        let (_, peers) = self.members();
-        let sample = peers.sample(&mut rand::rng(), FETCH_PEERS);
-        let mut comparisons: FuturesUnordered<_> = sample.map(|peer| self.compare(peer)).collect();
-        let fetching = async {
-            while self.lacks_certificate() {
-                if comparisons.next().await.is_none() {
-                    break;
-                }
-            }
-        };
-        let mut fetching = std::pin::pin!(fetching);
-        // On-demand names can be numerous, so the wait continues for as long as they arrive.
-        loop {
-            let known = self.acme.state.lock().replica.on_demand_len();
-            let is_done = tokio::time::timeout(FETCH_TIMEOUT, &mut fetching).await.is_ok();
-            if is_done || self.acme.state.lock().replica.on_demand_len() <= known {
-                return;
-            }
-        }
-    }
-
-    /// Whether the certificate of any managed name is missing or has expired.
-    fn lacks_certificate(&self) -> bool {
-        let state = self.acme.state.lock();
-        let now_ms = time::unix_ms();
-        state.replica.managed().any(|(_, entry)| {
-            let is_account = entry.record.key.name.is_none();
-            !is_account && entry.validity().is_none_or(|validity| validity.not_after_ms <= now_ms)
-        })
-    }
-
     /// Orders and renews certificates.
     async fn maintain(self, is_successor: bool) {
         if is_successor {

@@ -19,6 +19,7 @@ mod persistence;
 mod renewal;
 mod scheduler;
 mod serving;
+mod startup;
 mod state;
 mod sync;
 mod txt_values;

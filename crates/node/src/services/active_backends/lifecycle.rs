@@ -4,19 +4,19 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use tidegate_admin::problems::{Problem, ProblemCode};
 use tidegate_base::common::time;
+use tidegate_cluster::MemberView;
+use tidegate_config::Plan;
 use tokio::time::timeout;
 
 use super::{ActiveBackends, multiple_primaries, store};
+use crate::barrier::StartupTopic;
 use crate::services::{Hook, InheritedState, Service, Startup, Upgrade, done};
 use crate::state::Tasks;
 
 /// How often the results of the health checks are read.
 const ROUND_INTERVAL: Duration = Duration::from_millis(50);
-/// Maximum time by which a silent peer can delay the startup.
-const STARTUP_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Service for Arc<ActiveBackends> {
     fn start<'a>(&'a self, tasks: &'a Tasks, step: Startup) -> Hook<'a> {
@@ -28,7 +28,6 @@ impl Service for Arc<ActiveBackends> {
                 }
                 self.examine_saved_choices();
             }
-            Startup::Joined => return Box::pin(catch_up(self)),
             // By now, a renamed pool and the new process of an upgrade have inherited their choices.
             Startup::Opening => self.suspend_unconfirmed_pools(),
             Startup::Complete => {
@@ -41,6 +40,10 @@ impl Service for Arc<ActiveBackends> {
             _ => {}
         }
         done()
+    }
+
+    fn startup_topic(&self) -> Option<Arc<dyn StartupTopic>> {
+        Some(Arc::new(self.clone()))
     }
 
     fn upgrade<'a>(&'a self, step: Upgrade<'a>) -> Hook<'a> {
@@ -69,13 +72,29 @@ impl Service for Arc<ActiveBackends> {
     }
 }
 
-/// Adopts the peers' choices before the node accepts its first client.
-async fn catch_up(service: &Arc<ActiveBackends>) {
-    if service.deps.node.config.snapshot().active_standby_pools().next().is_none() {
-        return;
+impl StartupTopic for Arc<ActiveBackends> {
+    fn name(&self) -> &'static str {
+        "active_backends"
     }
-    let queries = service.connected_peers().into_iter().map(|peer| Arc::clone(service).query(peer));
-    let _ = timeout(STARTUP_TIMEOUT, join_all(queries)).await;
+
+    fn is_needed(&self, _plan: &Plan) -> bool {
+        self.deps.node.config.snapshot().active_standby_pools().next().is_some()
+    }
+
+    fn fetch<'a>(&'a self, peer: &'a MemberView) -> Hook<'a, bool> {
+        Box::pin(async move {
+            let has_responded = Arc::clone(self).query(peer.name.clone()).await;
+            // On a running node, the next round adopts the choices.
+            if !self.deps.node.phase.is_serving() {
+                adopt_at_startup(self);
+            }
+            has_responded
+        })
+    }
+}
+
+/// Adopts the peers' choices before the node accepts its first client.
+fn adopt_at_startup(service: &ActiveBackends) {
     let now = time::now();
     let reports = service.reports.lock();
     let reports = reports.current(now);

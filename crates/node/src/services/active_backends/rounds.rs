@@ -13,7 +13,7 @@ use tidegate_proxy::Snapshot;
 use super::reports::Report;
 use super::{ActiveBackends, multiple_primaries};
 use crate::overrides::writer_marks;
-use crate::peers::peer_calls::PeerQuery;
+use crate::peers::peer_calls::{PeerError, PeerQuery};
 
 /// A failover is reported as blocked after this time, which covers one failed query.
 const BLOCKED_AFTER: Duration = Duration::from_secs(3);
@@ -81,15 +81,19 @@ impl ActiveBackends {
         cluster.active_peer_names()
     }
 
-    /// Fetches the report of `peer`, and requests another round.
-    pub(super) async fn query(self: Arc<Self>, peer: NodeName) {
-        let report: Option<Report> =
-            self.deps.node.peers.call_one(&peer, &PeerQuery::ActiveBackends).await.ok();
+    /// Fetches the report of `peer`, and requests another round. Returns whether the peer has
+    /// responded, which a peer without rules does with an error.
+    pub(super) async fn query(self: Arc<Self>, peer: NodeName) -> bool {
+        let result =
+            self.deps.node.peers.call_one::<Report>(&peer, &PeerQuery::ActiveBackends).await;
+        let has_responded = matches!(result, Ok(_) | Err(PeerError::Refused(_)));
+        let report = result.ok();
         if report.as_ref().is_some_and(|report| !report.is_unconfirmed) {
             self.lacks_history.store(false, Relaxed);
         }
         self.reports.lock().record(time::now(), peer, report);
         self.deps.pool_overrides.choice_inputs_changed.notify_one();
+        has_responded
     }
 
     /// Makes the pools follow the newest of the stored choices and those in the `reports`.

@@ -15,6 +15,7 @@ use super::freshness::Search;
 use super::peers::Peer;
 use super::service::CredentialService;
 use super::store::DISK_TIMEOUT;
+use crate::barrier::wait_for_gossip;
 use crate::peers::exchange::{Exchange, Outcome, Topic, digest_of};
 use crate::peers::fanout;
 use crate::state::TICK;
@@ -65,6 +66,11 @@ impl Exchange for CredentialService {
 
 /// Searches for peers that confirm the replica, and pulls from each peer that announces news.
 pub(super) async fn follow_peers(weak: Weak<CredentialService>) {
+    // Pulls that start before the join would fail, and be repeated only after `SEARCH_INTERVAL`.
+    let starting = weak.upgrade().filter(|service| !service.node.phase.is_successor);
+    if let Some(service) = starting {
+        wait_for_gossip(&service.node).await;
+    }
     let mut search = Search::new(time::now());
     loop {
         let Some(service) = weak.upgrade() else { return };

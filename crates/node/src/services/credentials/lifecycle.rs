@@ -8,15 +8,16 @@ use bytes::Bytes;
 use tidegate_admin::problems::{Problem, ProblemCode};
 use tidegate_base::common::NodeId;
 use tidegate_base::common::metrics::Sink;
+use tidegate_cluster::MemberView;
 use tidegate_config::Plan;
 use tidegate_credentials::Replica;
-use tokio::time::timeout;
 
 use super::LOG_TARGET;
 use super::catch_up::{follow_file, follow_peers};
 use super::service::CredentialService;
 use super::store::Freshness;
 use super::uses::uses_store;
+use crate::barrier::StartupTopic;
 use crate::lifecycle::boot_error::BootError;
 use crate::peers::exchange;
 use crate::services::{
@@ -41,11 +42,8 @@ impl Service for Arc<CredentialService> {
                 tasks.spawn("credential peers", async move { channel.serve(handler).await });
             }
             _ if self.store.missing_setting().is_some() => {}
-            (Startup::Joined, _) => {
-                self.start_catch_up(tasks);
-                return Box::pin(self.delay_listeners());
-            }
-            // The new process of an upgrade skips `Joined`.
+            (Startup::Joining, _) => self.start_catch_up(tasks),
+            // The new process of an upgrade skips `Joining`.
             (Startup::Accepting, Some(_)) if self.node.phase.is_successor => {
                 self.start_catch_up(tasks);
             }
@@ -53,6 +51,10 @@ impl Service for Arc<CredentialService> {
             _ => {}
         }
         done()
+    }
+
+    fn startup_topic(&self) -> Option<Arc<dyn StartupTopic>> {
+        Some(self.clone())
     }
 
     fn check_upgrade<'a>(&'a self, step: UpgradeCheck<'a>) -> Hook<'a, Result<(), String>> {
@@ -129,19 +131,35 @@ impl Reloadable for Arc<CredentialService> {
     }
 }
 
+/// The store selects its peers itself, so that a new node receives each entry only once.
+impl StartupTopic for CredentialService {
+    fn name(&self) -> &'static str {
+        "credential_store"
+    }
+
+    fn is_needed(&self, plan: &Plan) -> bool {
+        self.store.missing_setting().is_none() && uses_store(plan)
+    }
+
+    fn fetch<'a>(&'a self, _peer: &'a MemberView) -> Hook<'a, bool> {
+        Box::pin(async move {
+            let mut freshness = self.store.freshness.subscribe();
+            let result = freshness.wait_for(|freshness| *freshness != Freshness::CatchingUp).await;
+            result.is_ok_and(|freshness| *freshness == Freshness::Current)
+        })
+    }
+
+    /// Keeps the listeners closed during the catch-up, because not all clients follow `/readyz`.
+    fn is_busy(&self, waited: Duration) -> bool {
+        // The new process of an upgrade starts its catch-up only after the barrier.
+        waited < LISTENER_DELAY && self.store.is_catching_up() && !self.node.phase.is_successor
+    }
+}
+
 impl CredentialService {
     fn start_catch_up(self: &Arc<Self>, tasks: &Tasks) {
         tasks.spawn("credential catch-up", follow_peers(Arc::downgrade(self)));
         exchange::spawn(tasks, &self.node, self);
-    }
-
-    /// Keeps the listeners closed during the catch-up, because not all clients follow `/readyz`.
-    async fn delay_listeners(&self) {
-        if uses_store(&self.node.config.plan()) {
-            let mut freshness = self.store.freshness.subscribe();
-            let caught_up = freshness.wait_for(|freshness| *freshness != Freshness::CatchingUp);
-            let _ = timeout(LISTENER_DELAY, caught_up).await;
-        }
     }
 
     /// Rejects an upgrade that switches to a `state_dir` without the current entries.

@@ -10,7 +10,7 @@ use tidegate_cluster::Cluster;
 use tidegate_cluster::transport::keyring::Keyring;
 use tokio::time::sleep;
 
-use super::key_evidence::KeyEvidence;
+use super::key_evidence::{KeyEvidence, KeySource};
 use super::machine::{Facts, FirstChange, JoinMachine, Obstacle};
 use super::marker;
 use super::seed_client::SeedClient;
@@ -51,14 +51,15 @@ impl JoinGate {
         let has_seeds = node.config.boot_plan.cluster.iter().any(|plan| !plan.peers.is_empty());
         let has_saved_peers =
             node.cluster.iter().any(|cluster| !cluster.initial_state().known_peers(&[]).is_empty());
-        // The first node to restart with a newly generated key file is ahead of its peers.
-        let has_new_keys =
-            state_owner.iter().any(|owner| owner.ownership.lock().has_new_key_file());
+        let is_new = state_owner.iter().any(|owner| owner.ownership.lock().has_new_key_file());
         // The new process of an upgrade inherits the result.
-        let needs_test =
-            has_keys && !node.phase.is_successor && !has_new_keys && (has_seeds || has_saved_peers);
+        let needs_test = has_keys && !node.phase.is_successor && (has_seeds || has_saved_peers);
+        let keys = match needs_test {
+            true => KeyEvidence::at_startup(key_source(&node), is_new),
+            false => KeyEvidence::default(),
+        };
         JoinGate {
-            machine: Mutex::new(JoinMachine::new(KeyEvidence::new(needs_test), node.phase.started)),
+            machine: Mutex::new(JoinMachine::new(keys, node.phase.started)),
             initial_keys: node.cluster.as_ref().and_then(|cluster| cluster.keyring()),
             client: client.map(Arc::new),
             node,
@@ -193,6 +194,7 @@ impl JoinGate {
             is_revision_confirmed: self.shared_config.iter().any(|shared| shared.is_confirmed()),
             has_active_peer: cluster.is_some_and(Cluster::has_active_peer),
             has_replaced_keys: cluster.and_then(Cluster::keyring) != self.initial_keys,
+            key_source: key_source(&self.node),
             ready_when_locked_out: settings.is_some_and(|plan| plan.ready_when_locked_out),
             replaced_by: owner.and_then(|owner| owner.ownership.lock().replaced_by()),
             is_foreign: owner.is_some_and(|owner| owner.ownership.lock().is_foreign()),
@@ -236,4 +238,9 @@ impl JoinGate {
             self.node.phase.set_awaiting_state(false);
         }
     }
+}
+
+fn key_source(node: &NodeHandles) -> KeySource {
+    let keys = node.config.boot_plan.cluster.as_ref().and_then(|plan| plan.keys.as_ref());
+    if keys.is_some_and(|keys| keys.file.is_none()) { KeySource::Secret } else { KeySource::File }
 }

@@ -34,8 +34,17 @@ pub(super) enum KeyStatus {
     CannotDecrypt,
 }
 
+/// Where the node's gossip key comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum KeySource {
+    File,
+    Secret,
+}
+
 #[derive(Default)]
 pub(super) struct KeyEvidence {
+    /// Whether the secret has changed since the node last had a peer, and so may be mistyped.
+    has_new_secret: bool,
     needs_test: bool,
     late_test: Option<LateTest>,
     /// The peers that locked this node out at startup.
@@ -60,6 +69,17 @@ impl KeyEvidence {
         KeyEvidence { needs_test, ..KeyEvidence::default() }
     }
 
+    /// Starts the test of a node that expects peers. A key `is_new` if it was replaced rather than
+    /// rotated, and no peer has followed yet.
+    pub(super) fn at_startup(source: KeySource, is_new: bool) -> Self {
+        match source {
+            // The first node to restart with a newly generated key file is ahead of its peers.
+            KeySource::File => KeyEvidence::new(!is_new),
+            // A cluster's secret never changes, because that would split the cluster.
+            KeySource::Secret => KeyEvidence { has_new_secret: is_new, ..KeyEvidence::new(true) },
+        }
+    }
+
     /// Continues from the [`KeyEvidence::rejecting_peers`] of the previous process.
     pub(super) fn rejected_by(rejecting_peers: Vec<SocketAddr>) -> Self {
         KeyEvidence { rejecting_peers, ..KeyEvidence::default() }
@@ -81,10 +101,12 @@ impl KeyEvidence {
         &self.rejecting_peers
     }
 
-    /// Whether the node responds to the handshakes of others. A locked-out node must not lock out a
-    /// healthy peer that restarts.
+    /// Whether the node responds to the handshakes of others. A node that is or may be locked out
+    /// must not lock out a healthy peer that restarts.
     pub(super) fn accepts_handshakes(&self, has_rules: bool, now: Instant) -> bool {
-        self.rejecting_peers.is_empty() && self.status(has_rules, now) != KeyStatus::CannotDecrypt
+        !self.has_new_secret
+            && self.rejecting_peers.is_empty()
+            && self.status(has_rules, now) != KeyStatus::CannotDecrypt
     }
 
     /// Whether further handshakes can change the status.

@@ -9,12 +9,11 @@ use std::time::Instant;
 
 use tidegate_admin::humanize;
 
-use super::key_evidence::{KeyEvidence, KeyStatus};
+use super::key_evidence::{KeyEvidence, KeySource, KeyStatus};
 use super::seed_reports::{Finding, Need, Report, SeedReports};
 use crate::shared_config::SEED_NAME_TIMEOUT;
 
 const REMOVAL_HINT: &str = "edit `cluster.peers` and reload";
-const KEY_HINT: &str = "replace its key file with the output of `tidegate keys export` on a peer";
 
 /// The evidence that the node has collected from its seeds and former peers since it started.
 pub(super) struct JoinMachine {
@@ -41,6 +40,7 @@ pub(super) struct Facts {
     pub(super) has_active_peer: bool,
     /// Whether the gossip keys differ from the keys with which the node started.
     pub(super) has_replaced_keys: bool,
+    pub(super) key_source: KeySource,
     pub(super) ready_when_locked_out: bool,
     pub(super) replaced_by: Option<SocketAddr>,
     pub(super) is_foreign: bool,
@@ -54,10 +54,10 @@ pub(super) enum Obstacle {
     /// The first handshakes with the known peers have not finished.
     TestingKeys,
     /// The node's gossip key or label differs from its cluster's. The text is the evidence.
-    LockedOut(&'static str),
+    LockedOut(&'static str, KeySource),
     /// These seeds reject the key of a waiting node. The handshakes can miss that, because new nodes
     /// with the same retired key confirm each other.
-    LockedOutBySeeds(Need, Vec<String>),
+    LockedOutBySeeds(Need, Vec<String>, KeySource),
     /// The restored node at this address has rejected this node at startup.
     Replaced(SocketAddr),
     /// The node has started with an empty disk, and its cluster has or may have state that it needs.
@@ -98,7 +98,7 @@ impl JoinMachine {
         if facts.ready_when_locked_out || facts.are_keys_confirmed() {
             return None;
         }
-        Some(Obstacle::LockedOut(match self.keys.status(facts.has_rules, facts.now) {
+        let cause = match self.keys.status(facts.has_rules, facts.now) {
             KeyStatus::Usable => return None,
             KeyStatus::Untested => return Some(Obstacle::TestingKeys),
             KeyStatus::Rejected if facts.awaits_rules => {
@@ -106,7 +106,8 @@ impl JoinMachine {
             }
             KeyStatus::Rejected => "most peers reject this node's gossip key or label",
             KeyStatus::CannotDecrypt => "this node has no rules and cannot decrypt incoming gossip",
-        }))
+        };
+        Some(Obstacle::LockedOut(cause, facts.key_source))
     }
 
     pub(super) fn wait_obstacle(&self, facts: &Facts) -> Option<Obstacle> {
@@ -165,7 +166,7 @@ impl JoinMachine {
     fn seed_lockout(&self, need: Need, facts: &Facts) -> Option<Obstacle> {
         let seeds = self.reports.names_with(Report::Rejected);
         let is_locked_out = !seeds.is_empty() && !facts.ready_when_locked_out;
-        is_locked_out.then_some(Obstacle::LockedOutBySeeds(need, seeds))
+        is_locked_out.then_some(Obstacle::LockedOutBySeeds(need, seeds, facts.key_source))
     }
 }
 
@@ -210,15 +211,17 @@ impl fmt::Display for Obstacle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Obstacle::TestingKeys => f.write_str("starting: testing the gossip keys"),
-            Obstacle::LockedOut(cause) => {
-                write!(f, "locked out: {cause}; {KEY_HINT}, or set `cluster.ready_when_locked_out`")
+            Obstacle::LockedOut(cause, source) => {
+                let hint = key_hint(*source);
+                write!(f, "locked out: {cause}; {hint}, or set `cluster.ready_when_locked_out`")
             }
-            Obstacle::LockedOutBySeeds(need, seeds) => write!(
+            Obstacle::LockedOutBySeeds(need, seeds, source) => write!(
                 f,
                 "locked out: this node has {}, and its gossip key or label is rejected by {}; \
-                 {KEY_HINT}; to proceed without a seed, {REMOVAL_HINT}",
+                 {}; to proceed without a seed, {REMOVAL_HINT}",
                 describe(*need),
-                list(seeds)
+                list(seeds),
+                key_hint(*source)
             ),
             Obstacle::Replaced(address) => write!(
                 f,
@@ -230,6 +233,17 @@ impl fmt::Display for Obstacle {
             Obstacle::Foreign => {
                 f.write_str("its state belongs to another cluster: restart the node")
             }
+        }
+    }
+}
+
+fn key_hint(source: KeySource) -> &'static str {
+    match source {
+        KeySource::File => {
+            "replace its key file with the output of `tidegate keys export` on a peer"
+        }
+        KeySource::Secret => {
+            "restart it with the same `TIDEGATE_CLUSTER_SECRET` or `cluster.secret` as its peers"
         }
     }
 }

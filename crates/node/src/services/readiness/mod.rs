@@ -33,7 +33,7 @@ pub(crate) use self::service::SurveyService;
 use super::credentials::CredentialStore;
 use super::maintenance::Maintenance;
 use crate::shared_config::SharedConfig;
-use crate::state::NodeHandles;
+use crate::state::{NodeHandles, TopicState};
 
 const LOG_TARGET: &str = "tidegate::node::readiness";
 
@@ -72,6 +72,10 @@ impl Readiness {
             && self.node.phase.is_waiting_for_peers(Some(cluster))
         {
             reasons.push("no cluster peer has responded yet".to_owned());
+        }
+        let behind = self.node.topics.lock().up_to(TopicState::Behind);
+        if !behind.is_empty() {
+            reasons.push(format!("fetching the cluster's state: {}", behind.join(", ")));
         }
         if self.is_impaired() && self.may_yield() {
             reasons.push(

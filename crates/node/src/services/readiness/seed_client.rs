@@ -1,5 +1,6 @@
 //! Sends the requests of the survey over the TLS channels of other services.
 
+use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -11,9 +12,12 @@ use tidegate_cluster::{Cluster, ClusterPlan, replication};
 use tidegate_credentials::Heads;
 use tidegate_net::Resolver;
 use tidegate_net::resolver::interface_addresses;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
 
 use super::seed_reports::{Finding, Need, Report, SeedReports};
 use super::survey::{Purpose, Request, Response};
+use crate::barrier::search::Absence;
 use crate::peers::peer_calls::{PeerQuery, Reply, Target};
 use crate::peers::seeds::{SeedList, Seeds};
 use crate::services::credentials::TransferError;
@@ -26,6 +30,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Replaces `LOOKUP_TIMEOUT` where no wait for state depends on the result.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(10);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// In a larger cluster, this many peers stand for all of them.
 const MAX_TESTED_PEERS: usize = 16;
 
@@ -85,6 +90,37 @@ impl SeedClient {
 
     fn cluster(&self) -> Option<Arc<Cluster>> {
         self.node.upgrade()?.cluster.clone()
+    }
+
+    /// Connects to the seeds and saved peers that are neither members nor forgotten.
+    pub(super) async fn check_absent(&self, is_forgotten: impl Fn(SocketAddr) -> bool) -> Absence {
+        let Some(plan) = self.node.upgrade().map(|node| node.config.plan()) else {
+            return Absence::MayRun;
+        };
+        let peers = plan.cluster.as_ref().map(|plan| plan.peers.as_slice()).unwrap_or_default();
+        let seeds =
+            self.other_seeds(&Seeds::resolve(&self.resolver, peers, RESPONSE_TIMEOUT).await);
+        let Some((saved, members)) = self.cluster().map(|c| (c.saved_peers(), c.members())) else {
+            return Absence::MayRun;
+        };
+        let (mut absent, host_ips) = (seeds.addresses, interface_addresses().unwrap_or_default());
+        absent.extend(&saved);
+        for member in members.iter().filter(|member| member.state.is_active()) {
+            absent.remove(&member.address.0);
+        }
+        absent.retain(|peer| {
+            !is_forgotten(*peer) && !reaches_socket(*peer, self.plan.bind, &host_ips)
+        });
+        let checks = Vec::from_iter(
+            absent.iter().map(|peer| refuses(self.plan.presumed_sync_address(*peer))),
+        );
+        if !seeds.unresolved.is_empty() || join_all(checks).await.contains(&false) {
+            Absence::MayRun
+        } else if saved.iter().any(|peer| absent.contains(peer)) {
+            Absence::MayReturn
+        } else {
+            Absence::Stopped
+        }
     }
 
     fn other_seeds(&self, seeds: &Seeds) -> SeedList {
@@ -185,6 +221,12 @@ async fn query_credentials(
         Err(TransferError::NoStore(_)) => (Report::Empty, Vec::new()),
         Err(_) => (Report::Silent, Vec::new()),
     })
+}
+
+/// Whether the host of `address` is up, and nothing listens there.
+async fn refuses(address: SocketAddr) -> bool {
+    let result = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
+    matches!(result, Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused)
 }
 
 /// Whether traffic to `address` arrives at the local socket that is bound to `bind`.

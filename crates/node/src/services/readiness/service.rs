@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use tidegate_admin::problems::{Problem, ProblemCode};
 use tidegate_base::common::time;
 use tidegate_cluster::Cluster;
 use tidegate_cluster::wire::Reason;
@@ -14,13 +15,16 @@ use tokio::time::sleep_until;
 use super::LOG_TARGET;
 use super::gate::JoinGate;
 use super::key_evidence::{KeyEvidence, KeyStatus};
+use super::machine::Obstacle;
 use super::seed_reports::Need;
 use super::survey::{ClusterView, Response, Survey};
+use crate::barrier::AbsenceCheck;
+use crate::barrier::search::Absence;
 use crate::peers::seeds::Seeds;
 use crate::services::attendance::Attendance;
 use crate::services::credentials::CredentialService;
 use crate::services::{Hook, InheritedState, Service, Startup, Upgrade, done};
-use crate::state::Tasks;
+use crate::state::{Tasks, TopicState, TopicStates};
 
 /// Interval at which a node that has joined checks whether a lookup is due.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -59,6 +63,8 @@ impl Service for Arc<SurveyService> {
             }
             node.phase.set_awaiting_state(state.is_awaiting_state && node.cluster.is_some());
             self.credentials.resume_wait();
+            *node.topics.lock() =
+                state.topics.clone().unwrap_or(TopicStates::all(TopicState::Current));
         }
         done()
     }
@@ -66,6 +72,24 @@ impl Service for Arc<SurveyService> {
     fn export(&self, state: &mut InheritedState) {
         state.rejecting_peers = self.gate.machine.lock().keys.rejecting_peers().to_vec();
         state.is_awaiting_state = self.gate.node.phase.is_awaiting_state();
+        state.topics = Some(self.gate.node.topics.lock().clone());
+    }
+
+    fn problems(&self) -> Vec<Problem> {
+        let unknown = self.gate.node.topics.lock().unknown().join(", ");
+        let cause = (self.gate.node.phase.is_serving() && !unknown.is_empty()).then(|| {
+            format!(
+                "no peer has confirmed {unknown} since this node started; start the absent nodes and \
+                 allow connections to them, or remove them with `tidegate forget`"
+            )
+        });
+        let obstacles = self.gate.obstacles();
+        let lockout = obstacles.iter().find(|obstacle| matches!(obstacle, Obstacle::LockedOut(..)));
+        let problems = [
+            ProblemCode::JoinRejected.report(lockout.map(Obstacle::to_string)),
+            ProblemCode::ClusterStateUnknown.report(cause),
+        ];
+        problems.into_iter().flatten().collect()
     }
 }
 
@@ -87,6 +111,19 @@ async fn run(weak: Weak<SurveyService>, mut survey: Survey) {
 }
 
 impl SurveyService {
+    pub(crate) fn absence_check(&self) -> AbsenceCheck {
+        let (client, attendance) = (self.gate.client.clone(), Arc::downgrade(&self.attendance));
+        Box::new(move || {
+            let (client, attendance) = (client.clone(), attendance.clone());
+            let is_forgotten =
+                move |peer| attendance.upgrade().is_some_and(|a| a.is_forgotten(peer));
+            Box::pin(async move {
+                let Some(client) = client else { return Absence::Stopped };
+                client.check_absent(is_forgotten).await
+            })
+        })
+    }
+
     fn has_keys(&self) -> bool {
         self.gate.client.iter().any(|client| client.key_channel.is_some())
     }

@@ -228,7 +228,10 @@ impl Survey {
         // The members of an existing cluster would have contacted this node by now.
         let is_new_cluster =
             facts.has_active_peer && keys.is_clear() && facts.now >= self.started + DATAGRAM_TTL;
-        if is_confirmed || is_new_cluster || facts.has_rules && !keys.needs_handshakes() {
+        // Undecryptable datagrams count only for a node without rules.
+        let expects_no_evidence = facts.has_rules && !keys.needs_handshakes();
+        let is_test_over = is_confirmed || is_new_cluster || expects_no_evidence;
+        if is_test_over {
             *keys = KeyEvidence::default();
             return None;
         }

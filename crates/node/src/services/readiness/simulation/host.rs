@@ -10,9 +10,10 @@ use tidegate_base::common::NodeId;
 use tidegate_cluster::MemberView;
 use tidegate_cluster::replication::RevisionId;
 
+use super::barrier::Barrier;
 use crate::admission::{Claim, Evidence, LocalNode, OwnerRecord, Ownership, Standing};
 use crate::fixtures::member;
-use crate::services::readiness::key_evidence::KeyEvidence;
+use crate::services::readiness::key_evidence::{KeyEvidence, KeySource};
 use crate::services::readiness::machine::{Facts, JoinMachine};
 use crate::services::readiness::seed_reports::Need;
 use crate::services::readiness::survey::{Request, Survey};
@@ -53,6 +54,7 @@ pub(super) struct Disk {
 pub(super) struct Process {
     pub(super) machine: JoinMachine,
     pub(super) survey: Survey,
+    pub(super) barrier: Barrier,
     pub(super) ownership: Ownership,
     pub(super) started: Instant,
     pub(super) next_step: Instant,
@@ -70,6 +72,7 @@ pub(super) struct Process {
 pub(super) struct Host {
     pub(super) index: usize,
     pub(super) key: GossipKey,
+    pub(super) key_source: KeySource,
     /// Hosts reach each other only within one network segment.
     pub(super) segment: u8,
     pub(super) has_dns: bool,
@@ -120,8 +123,10 @@ impl Host {
         let mut standing = Standing::Created;
         standing.start(clock.now);
         let ownership = claim.finish(standing, clock.unix_ms);
+        let keys = KeyEvidence::at_startup(self.key_source, ownership.has_new_key_file());
         self.process = Some(Process {
-            machine: JoinMachine::new(KeyEvidence::new(!ownership.has_new_key_file()), clock.now),
+            machine: JoinMachine::new(keys, clock.now),
+            barrier: Barrier::new(self.index, clock.now),
             survey: Survey::new(true, clock.now),
             ownership,
             started: clock.now,
@@ -200,6 +205,7 @@ impl Host {
             need,
             is_revision_confirmed: is_confirmed,
             has_active_peer: !process.peers.is_empty(),
+            key_source: self.key_source,
             has_replaced_keys: self.key != process.initial_key,
             ready_when_locked_out: false,
             replaced_by: process.ownership.replaced_by(),

@@ -1,5 +1,6 @@
 //! Runs the survey, the machine and the admission of peers through random faults, in virtual time.
 
+mod barrier;
 mod host;
 mod responses;
 mod world;
@@ -11,9 +12,11 @@ use rand::RngExt as _;
 
 use self::host::{Disk, GossipKey, HOSTS, History};
 use self::world::{Checked, World};
-use super::machine::FirstChange;
+use super::key_evidence::KeySource;
+use super::machine::{FirstChange, Obstacle};
 use super::seed_reports::Need;
 use crate::admission::Origin;
+use crate::state::TopicState;
 
 const FAULTS_PER_RUN: usize = 30;
 /// Exceeds the time for which an undecryptable datagram locks a node out.
@@ -71,6 +74,30 @@ fn many_schedules_reach_every_obstacle_and_keep_the_invariants() {
     let seen = simulate(10..420, &FAULTS);
     let all = ["Foreign", "LockedOut", "LockedOutBySeeds", "Replaced", "TestingKeys", "Wait"];
     assert_eq!(Vec::from_iter(seen), all);
+}
+
+#[test]
+fn mistyped_secret_locks_out_only_its_own_node() {
+    for seed in 0..5 {
+        let mut world = World::new(seed);
+        world.hosts.iter_mut().for_each(|host| host.key_source = KeySource::Secret);
+        start_cluster(&mut world).unwrap();
+        // Most hosts have a mistyped secret, and start while the healthy host is down.
+        (0..HOSTS).for_each(|index| world.stop(index));
+        for index in 1..HOSTS {
+            set_key(&mut world, index, GossipKey { file: index as u64, rotation: 0 });
+        }
+        world.restart(0);
+        (0..100).try_for_each(|_| world.tick()).unwrap();
+        assert_eq!(world.obstacles(0), [], "seed {seed}");
+
+        (1..HOSTS - 1).for_each(|index| set_key(&mut world, index, GossipKey::default()));
+        let is_locked_out = |world: &World| {
+            matches!(world.obstacles(HOSTS - 1)[..], [Obstacle::LockedOut(_, KeySource::Secret)])
+                && (0..HOSTS - 1).all(|index| world.obstacles(index).is_empty())
+        };
+        run_until(&mut world, "only the last host is locked out", is_locked_out).unwrap();
+    }
 }
 
 /// Returns the kinds of obstacles that have occurred.
@@ -192,7 +219,9 @@ fn recover(world: &mut World, may_split: bool) -> Checked {
         }
     }
     if !may_split {
-        let is_healthy = |world: &World| is_ready(world) && is_connected(world) && has_state(world);
+        let is_healthy = |world: &World| {
+            is_ready(world) && is_connected(world) && has_state(world) && is_current(world)
+        };
         return run_until(world, "the cluster has recovered", is_healthy);
     }
     for _ in 0..2 {
@@ -238,6 +267,10 @@ fn is_ready(world: &World) -> bool {
 
 fn is_connected(world: &World) -> bool {
     (0..HOSTS).all(|index| world.peers(index).len() + 1 == HOSTS)
+}
+
+fn is_current(world: &World) -> bool {
+    world.hosts.iter().all(|host| host.process().barrier.search.lowest() == TopicState::Current)
 }
 
 fn has_state(world: &World) -> bool {

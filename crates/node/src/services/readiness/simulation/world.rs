@@ -9,6 +9,7 @@ use tidegate_base::common::time;
 
 use super::host::{Clock, Disk, GossipKey, HOSTS, History, Host, address};
 use crate::admission::{Evidence, SeedCheck};
+use crate::services::readiness::key_evidence::KeySource;
 use crate::services::readiness::machine::{FirstChange, Obstacle};
 use crate::services::readiness::seed_reports::Need;
 use crate::services::readiness::survey::ClusterView;
@@ -22,6 +23,8 @@ pub(super) struct World {
     pub(super) hosts: Vec<Host>,
     pub(super) clock: Clock,
     pub(super) rng: StdRng,
+    /// A separate generator, so that the barrier does not change the schedule of the faults.
+    pub(super) barrier_rng: StdRng,
     /// The kinds of obstacles that have occurred.
     pub(super) seen: BTreeSet<String>,
     last_id: u64,
@@ -32,6 +35,7 @@ impl World {
         let host = |index| Host {
             index,
             key: GossipKey::default(),
+            key_source: KeySource::File,
             segment: 0,
             has_dns: true,
             disk: Disk::empty(index as u64),
@@ -41,6 +45,7 @@ impl World {
             hosts: (0..HOSTS).map(host).collect(),
             clock: Clock { now: time::now(), unix_ms: 1_000_000 },
             rng: StdRng::seed_from_u64(seed),
+            barrier_rng: StdRng::seed_from_u64(!seed),
             seen: BTreeSet::new(),
             last_id: HOSTS as u64,
         }
@@ -101,6 +106,7 @@ impl World {
                 self.do_background_work(index);
             }
             self.step_survey(index);
+            self.step_barrier(index)?;
             self.check_readiness(index)?;
         }
         Ok(())
