@@ -114,6 +114,37 @@ fn usage_of_the_previous_release_follows_a_rename_into_a_cluster() {
     assert_usage_follows_into_a_cluster(&previous_release());
 }
 
+#[test]
+#[ignore = "release: needs the previous release"]
+fn usage_of_the_previous_release_follows_a_split() {
+    let Some(_permit) = acquire_permit(&[Requirement::EarlierReleases]) else { return };
+    let (first, web) = (previous_release(), free_loopback_addr());
+    let mut node = UpgradableNode::stopped(Host::local(), "n", &first);
+    let admin = node.admin;
+    let config = |prefixes: &[&str]| {
+        let rest = "respond: 200, rate_limit: { type: fixed_window, limit: 5, window: 300d }";
+        let routes =
+            prefixes.iter().map(|path| format!("{{ match: {{ path_prefix: {path} }}, {rest} }}, "));
+        format!(
+            "admin: {{ listen: '{admin}' }}\nstate_dir: state\n\
+             rules: [{{ name: api, listen: '{web}', protocol: http, routes: [{}] }}]\n",
+            String::from_iter(routes)
+        )
+    };
+    fs::write(node.config_path(), config(&["/api"])).unwrap();
+    node.spawn(Command::new);
+    node.wait_ready();
+    assert_eq!([(); 3].map(|()| get(web, "/api/orders")), [200; 3]);
+
+    let parts = ["/api/orders", "/api/search"];
+    fs::write(node.path("edited"), config(&parts)).unwrap();
+    node.install_script(&format!("mv edited lb.yaml; exec {:?} \"$@\"", binary()));
+    run(Command::new(first).args(["upgrade", "--admin", &format!("http://{admin}")]), TIMEOUT);
+    for path in parts {
+        assert_eq!([(); 3].map(|()| get(web, path)), [200, 200, 429], "{path}");
+    }
+}
+
 /// Starts a standalone node with the binary `first`, and edits its file during an upgrade.
 fn assert_usage_follows_into_a_cluster(first: &Path) {
     let (mut node, web) =
