@@ -37,7 +37,7 @@ impl Replicator {
             })?;
             plans.push(staged.plan);
         }
-        let marks = self.credential_files.log.current();
+        let marks = self.credential_files.revocations.current();
         let comparison = run_blocking(move || {
             let Differences { settings, sites, mut files } =
                 Differences::between(&plans[0], &plans[1]);
