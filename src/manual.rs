@@ -19,6 +19,7 @@ pub(crate) const PAGES: &[ManualPage] = pages![
     "capacity",
     "concepts",
     "databases",
+    "deploying-applications",
     "deployment",
     "failures",
     "first-cluster",

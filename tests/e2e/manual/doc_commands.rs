@@ -37,7 +37,9 @@ const REQUIREMENTS: [Requirement; 4] = [
 ];
 const NODES: [&str; 3] = ["lb1", "lb2", "lb3"];
 /// Requirements of a block that this test cannot meet.
-const SKIPPED_REQUIREMENTS: [&str; 5] = [
+const SKIPPED_REQUIREMENTS: [&str; 6] = [
+    // The service and the CI job of deploying-applications.md. deploying.rs runs these blocks.
+    "deploying",
     // The node of billing.md. billing.rs runs these blocks.
     "billing",
     // A certificate from certbot. acme/certbot.rs runs this block.
