@@ -18,6 +18,9 @@ pub struct Events {
     pub left_off: u64,
     /// Members that did not respond. Their events are delivered once they respond again.
     pub missing: Vec<MissingNode>,
+    /// Whether later events did not fit in the response. A request with `next` returns them.
+    #[serde(default)]
+    pub more: bool,
 }
 
 /// One event.
@@ -39,4 +42,20 @@ pub struct Event {
     pub subject: String,
     /// A human-readable description.
     pub text: String,
+    /// The admin client that caused the event, if any.
+    #[serde(default)]
+    pub author: Option<Author>,
+    /// Whether the event is a change, which the history keeps for a year.
+    #[serde(default)]
+    pub is_change: bool,
+}
+
+/// The admin client that made a change.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "EventAuthor"))]
+pub struct Author {
+    /// The name of the client's token, or null for the node's own admin token.
+    pub token: Option<String>,
+    /// The client's IP address.
+    pub address: String,
 }

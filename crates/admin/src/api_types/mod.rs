@@ -28,7 +28,7 @@ pub use certificates::{
 };
 pub(crate) use changes::path_within_route;
 pub use changes::{RuleChange, SiteChange};
-pub use events::{Event, Events};
+pub use events::{Author, Event, Events};
 pub use floating_ips::{FloatingIp, FloatingIpCopies, FloatingIpState, FloatingIps};
 pub use limits::{Limit, Limits};
 pub use members::{AbsentMember, BrokenLink, Member, Members};

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
+use tidegate_admin::api::event_query::{EventQuery, EventTime};
 use tidegate_admin::api_types::{Event, Events, MissingNode};
 use tidegate_admin::node_api::NODE_STOPPED;
 use tidegate_admin::operations::GetEvents;
@@ -28,9 +29,18 @@ pub(crate) struct EventArgs {
     /// Keep printing new events, and reconnect if the node restarts
     #[arg(long, short)]
     follow: bool,
-    /// Show events from this far back
-    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse_duration_arg)]
-    since: Duration,
+    /// Show events from this far back, or from a UTC time such as `2027-01-09` or `2027-01-09T14:30:00Z`
+    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse_time_arg)]
+    since: EventTime,
+    /// Show only events before this time, which is written as for `--since`
+    #[arg(long, value_name = "TIME", value_parser = parse_time_arg, conflicts_with = "follow")]
+    until: Option<EventTime>,
+    /// Show only changes, which are kept for a year
+    #[arg(long)]
+    changes: bool,
+    /// Show only the changes made with this token name, or from this client address
+    #[arg(long, value_name = "NAME")]
+    author: Option<String>,
     /// Show only events of this kind, such as `backend_down` or `node_failed`. May be repeated
     #[arg(long, value_name = "KIND", value_delimiter = ',')]
     kind: Vec<String>,
@@ -56,13 +66,21 @@ pub(crate) fn events(args: &EventArgs) -> Result<(), CliError> {
 /// Prints past events. With `--follow`, keeps long-polling for new ones, and retries while the
 /// node restarts.
 async fn print_events(args: &EventArgs, client: &Client) -> Result<(), CliError> {
-    let mut cursor = format!("since={}s", args.since.as_secs());
+    let mut query = EventQuery {
+        since: args.since,
+        until: args.until,
+        author: args.author.clone(),
+        only_changes: args.changes,
+        kinds: args.kind.clone(),
+        ..EventQuery::default()
+    };
     let (mut missing, mut disconnected) = (Vec::new(), false);
     loop {
-        let events = match client.get_json::<Events>(&events_path(args, &cursor)).await {
+        let path = format!("{}?{}", GetEvents::PATH, query.encode());
+        let events = match client.get_json::<Events>(&path).await {
             Ok((_, events)) => events,
             // An `after` cursor shows that an earlier request succeeded, so the address is correct.
-            Err(error) if args.follow && cursor.starts_with("after") && is_transient(&error) => {
+            Err(error) if args.follow && query.after.is_some() && is_transient(&error) => {
                 if !std::mem::replace(&mut disconnected, true) {
                     print_note(format_args!("the node is not responding; retrying"));
                 }
@@ -83,24 +101,26 @@ async fn print_events(args: &EventArgs, client: &Client) -> Result<(), CliError>
         {
             print_note(format_args!("events from {node} are missing: it {reason}"));
         }
-        for event in &events.events {
-            print(&format_event(event, args.format)?)?;
-        }
-        if !args.follow {
+        let lines = events.events.iter().map(|event| format_event(event, args.format));
+        print(&lines.collect::<Result<String, _>>()?)?;
+        if !args.follow && !events.more {
             return Ok(());
         }
         missing = events.missing;
-        cursor = format!("after={}", events.next);
+        query.after = Some(events.next);
+        // The first request does not wait, so that missing nodes are reported immediately.
+        if !events.more {
+            query.wait = LONG_POLL_TIMEOUT;
+        }
     }
 }
 
-/// Builds the request path. The first request does not wait, so that missing nodes are reported
-/// immediately.
-fn events_path(args: &EventArgs, cursor: &str) -> String {
-    let kinds =
-        if args.kind.is_empty() { String::new() } else { format!("&kind={}", args.kind.join(",")) };
-    let wait = if cursor.starts_with("after") { LONG_POLL_TIMEOUT.as_secs() } else { 0 };
-    format!("{}?{cursor}&wait={wait}s{kinds}", GetEvents::PATH)
+fn parse_time_arg(text: &str) -> Result<EventTime, String> {
+    if let Some(time) = EventTime::parse_date(text) {
+        return Ok(time);
+    }
+    let age = parse_duration_arg(text);
+    age.map(EventTime::Ago).map_err(|error| format!("{error}, or a UTC date such as `2027-01-09`"))
 }
 
 /// Whether the error is expected while a node restarts.

@@ -10,6 +10,7 @@ use tidegate_admin::api::connections::{
     Connection, ConnectionFilter, ConnectionOperation, ConnectionQuery, ConnectionSelector,
     Connections, KillResult,
 };
+use tidegate_base::common::events::EventKind;
 use tidegate_base::common::{BackendSocket, Endpoint, time};
 use tidegate_cluster::calls::MAX_RESPONSE_SIZE;
 use tidegate_proxy::{ConnectionOrder, LiveConnection, MOST_ROWS, SurveyAim, Workers};
@@ -39,6 +40,28 @@ impl LiveConnections {
         old_processes: Arc<OldProcesses>,
     ) -> Self {
         LiveConnections { node, workers, old_processes }
+    }
+
+    /// Emits the event of an operation that is about to close connections.
+    ///
+    /// # Errors
+    /// The filter is invalid.
+    pub(super) fn record_kill(
+        &self,
+        operation: &ConnectionOperation,
+        all_nodes: bool,
+    ) -> Result<(), CommandError> {
+        let ConnectionOperation::Kill(filter) = operation else { return Ok(()) };
+        self.selected_backend(filter)?;
+        let ConnectionFilter { id, client, backend, rule } = filter;
+        let fields = [("ID", id), ("client", client), ("backend", backend), ("rule", rule)];
+        let conditions =
+            fields.iter().filter_map(|(name, value)| Some(format!("{name} {}", value.as_ref()?)));
+        let selection = Vec::from_iter(conditions).join(" and ");
+        let nodes = if all_nodes { "all nodes" } else { &self.node.name.0 };
+        let text = format!("the connections with {selection} were closed on {nodes}");
+        self.node.events.tell(EventKind::ConnectionsClosed, selection, text);
+        Ok(())
     }
 
     /// Runs the operation on this node. Drops rows as needed to keep the JSON within `max_bytes`.

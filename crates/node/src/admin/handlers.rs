@@ -28,6 +28,7 @@ use super::tail::{TailScope, TailService};
 use super::view::{MemberList, RuleViews, StatusView};
 use crate::backup::BackupJobs;
 use crate::change::reload::Trigger;
+use crate::events::History;
 use crate::lifecycle::requests::RunRequests;
 use crate::lifecycle::upgrade::{CommandGate, ProcessGroup};
 use crate::metrics::NodeMetrics;
@@ -71,6 +72,7 @@ pub(crate) struct AdminApi {
     pub(crate) limited: Arc<LimitedClientList>,
     pub(crate) overview: Arc<OverviewService>,
     pub(crate) event_feed: Arc<EventFeed>,
+    pub(crate) history: Arc<History>,
     pub(crate) connectivity: Arc<Connectivity>,
     pub(crate) limit_keys: Arc<LimitKeys>,
     pub(crate) cache_explainer: Arc<CacheExplainer>,
@@ -155,9 +157,12 @@ serve! {
     ExplainCache => |api, (query, all_nodes)| {
         api.cache_explainer.explain_cache(query, all_nodes).await
     };
-    GetConnections, KillConnections => |api, (operation, all_nodes)| match all_nodes {
-        false => api.connections.run_connection_operation(&operation, usize::MAX).await,
-        true => api.connections.run_connection_operation_on_all_nodes(operation).await,
+    GetConnections, KillConnections => |api, (operation, all_nodes)| {
+        api.connections.record_kill(&operation, all_nodes)?;
+        match all_nodes {
+            false => api.connections.run_connection_operation(&operation, usize::MAX).await,
+            true => api.connections.run_connection_operation_on_all_nodes(operation).await,
+        }
     };
     GetConfig => |api, query| Arc::clone(&api.config_printer).running_config(query).await;
     Reload => |api, is_explicit| {

@@ -8,6 +8,8 @@ use tidegate_admin::api::commands::CommandError;
 use tidegate_admin::api::key_usage::{BucketUsage, KeyAction, KeyRequest, KeyScope, KeyUsage};
 use tidegate_admin::api::limited_clients::is_limit_of;
 use tidegate_admin::api_types::{MissingNode, NodeResponses};
+use tidegate_base::common::events::EventKind;
+use tidegate_base::common::text::phrases::short_list;
 use tidegate_base::common::{KeyHash, LimitId, time};
 use tidegate_cluster::MemberState;
 use tidegate_limits::request_limits::KeyBucket;
@@ -62,6 +64,14 @@ impl LimitKeys {
             return Err(CommandError::Forbidden(message.to_owned()));
         }
         let reset = action == KeyAction::Reset;
+        if reset {
+            // The name of a bucket is a fingerprint if the key may be a credential.
+            let key = &buckets[0].bucket.name;
+            let mut limits = Vec::from_iter(buckets.iter().map(|bucket| &*bucket.limit_name));
+            limits.dedup();
+            let text = format!("the usage of {key} was reset in {}", short_list(limits));
+            self.node.events.tell(EventKind::LimitReset, key, text);
+        }
         let mut usage = KeyUsage { limits: Vec::new(), missing: self.failed_members() };
         for chunk in buckets.chunks(BUCKETS_PER_QUERY) {
             let buckets = || chunk.iter().map(|bucket| bucket.id).collect();

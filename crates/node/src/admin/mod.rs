@@ -1,6 +1,7 @@
 //! The node's side of the admin API: the handlers of its views and commands.
 
 pub(crate) mod cache_explain;
+mod change_records;
 pub(crate) mod cluster_events;
 pub(crate) mod commands;
 pub(crate) mod connections;

@@ -19,6 +19,7 @@ use tidegate_credentials::Token;
 use tidegate_net::tls::Certificate;
 use tokio::sync::watch;
 
+use super::change_records::run_recorded;
 use super::handlers::{AdminApi, Serve};
 use crate::peers::peer_calls::PeerQuery;
 
@@ -42,7 +43,10 @@ impl Handlers for AdminView {}
 impl<O: Serve> Handler<O> for AdminView {
     fn handle(&self, request: O::Request) -> ApiFuture<'_, Reply<O>> {
         match self.0.upgrade() {
-            Some(api) => O::serve(api, request),
+            Some(api) => Box::pin(async move {
+                let (events, history) = (api.node.events.clone(), api.history.clone());
+                run_recorded(O::ID, &events, &history, O::serve(api, request)).await
+            }),
             None => Box::pin(async { Err(CommandError::Conflict(NODE_STOPPED.to_owned())) }),
         }
     }

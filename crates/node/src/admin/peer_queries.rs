@@ -23,6 +23,7 @@ use crate::backup::page_for_peer;
 use crate::change::moved_pools::PoolLayout;
 use crate::change::obsolete_overrides::ObsoleteOverrides;
 use crate::change::usage_ids::UsageIdSync;
+use crate::events::history::parse_lines;
 use crate::peers::large_responses::LargeResponses;
 use crate::peers::peer_calls::{PeerQuery, ResponseEnvelope, to_json};
 use crate::replicated::{Collections, Replicated as _};
@@ -117,6 +118,11 @@ impl QueryServer {
                 to_json(&self.overview.overview_report(points, backends, budget))
             }
             PeerQuery::Events { after, kinds } => self.event_feed.local_events(&after, &kinds),
+            PeerQuery::NewChanges(lines) => {
+                self.api.history.merge(parse_lines(&lines));
+                to_json(&true)
+            }
+            PeerQuery::PullChanges(request) => to_json(&self.api.history.respond(request)),
             PeerQuery::Hearing { id, name } => {
                 to_json(&self.connectivity.probe_caller(&id, &name).await)
             }

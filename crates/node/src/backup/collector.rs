@@ -24,6 +24,7 @@ use tokio::task::spawn_blocking;
 use super::archive::Writer;
 use super::manifest::{CREDENTIALS_DIR, Manifest, OVERRIDES, SECRETS_DIR, Secret, USAGE_DIR};
 use super::{local_files, usage};
+use crate::events::History;
 use crate::services::Services;
 use crate::services::attendance::Attendance;
 use crate::services::credentials::CredentialService;
@@ -44,6 +45,7 @@ pub(crate) struct Collector {
     pub(crate) shared_config: Option<Arc<SharedConfig>>,
     pub(crate) attendance: Arc<Attendance>,
     pub(crate) credentials: Arc<CredentialService>,
+    pub(crate) history: Arc<History>,
     pub(crate) services: Arc<Services>,
 }
 
@@ -76,6 +78,7 @@ impl Collector {
             self.add_secrets_and_overrides(&output).await?;
             self.add_credentials(&output).await?;
             self.add_usage(&output).await?;
+            self.add_history(&output).await?;
             if self.baseline() == baseline {
                 output.write(Writer::finish).await?;
                 let manifest = &output.0.lock().manifest;
@@ -195,6 +198,19 @@ impl Collector {
             output.add_numbered(CREDENTIALS_DIR, batch).await?;
         }
         Ok(())
+    }
+
+    async fn add_history(&self, output: &Output) -> io::Result<()> {
+        self.history.wait_until_loaded().await;
+        if let Some(reason) = self.history.gap() {
+            output.report_missing(&registry::HISTORY, &format!("this node {reason}"));
+        }
+        let records = self.history.read(|records| Vec::from_iter(records.iter().cloned()));
+        let add = move |archive: &mut Writer| {
+            archive.manifest.history = records.iter().map(|record| record.line().into()).collect();
+            Ok(())
+        };
+        output.write(add).await
     }
 
     async fn add_usage(&self, output: &Output) -> io::Result<()> {

@@ -23,7 +23,8 @@ use super::manifest::{
 };
 use crate::admission::Origin;
 use crate::change::usage_ids::derived_salt;
-use crate::storage::registry::{CREDENTIALS, NODE_STATE, OWNER, USAGE};
+use crate::events::history;
+use crate::storage::registry::{CREDENTIALS, HISTORY, NODE_STATE, OWNER, USAGE};
 use crate::storage::state_file::create_dir;
 
 const UNEXPECTED: &str = "this version does not restore such an entry";
@@ -108,6 +109,10 @@ impl Contents {
     pub fn write_state(&mut self, dir: &Path) -> io::Result<()> {
         let mut files = std::mem::take(&mut self.state_files);
         files.insert(USAGE.name.into(), std::mem::take(&mut self.usage).finish());
+        let records = history::parse_lines(&std::mem::take(&mut self.manifest.history));
+        if !records.is_empty() {
+            history::encode(files.entry(HISTORY.name.into()).or_default(), &records)?;
+        }
         let is_standalone = self.manifest.address.is_none();
         let saved = SavedState {
             node: NodeId(rand::random::<u64>().max(1)),

@@ -8,6 +8,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tidegate_admin::api::backup::{BackupProgress, BackupQuery};
 use tidegate_admin::api::commands::CommandError::{self, Conflict};
+use tidegate_base::common::events::EventKind;
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, spawn_blocking};
 use tokio::time::{sleep, timeout};
@@ -90,6 +91,9 @@ impl BackupJobs {
             return Err("another backup is in progress; wait for it to finish".to_owned());
         }
         let id = format!("{:016x}", rand::random::<u64>());
+        let node = &self.collector.node;
+        let text = format!("{} started backup {id}", node.name);
+        node.events.tell(EventKind::BackupStarted, &node.name, text);
         let (sender, outcome) = watch::channel(None);
         let (phase, collector) = (self.phase.clone(), self.collector.clone());
         let task = tokio::spawn(run(phase, collector, id.clone(), state_dir.to_owned(), sender));

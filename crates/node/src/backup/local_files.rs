@@ -142,7 +142,8 @@ mod tests {
     #[test]
     fn every_exported_item_has_an_exporter() {
         let exported = registry::ITEMS.iter().filter(|item| item.backup == Backup::Export);
-        let handled = [&registry::NODE_STATE, &registry::USAGE, &registry::CREDENTIALS];
+        let handled =
+            [&registry::NODE_STATE, &registry::USAGE, &registry::HISTORY, &registry::CREDENTIALS];
         assert_eq!(Vec::from_iter(exported), handled, "extend `Collector` and `Contents`");
     }
 }

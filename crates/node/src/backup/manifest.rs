@@ -54,6 +54,10 @@ pub struct Manifest {
     /// The IDs of the members, which a restored cluster rejects.
     #[serde(default)]
     pub(super) node_ids: BTreeSet<NodeId>,
+    /// The records of changes. They have no entry of their own, because 0.8.0 rejects an archive with
+    /// an unknown entry.
+    #[serde(default)]
+    pub(super) history: Vec<String>,
     /// The size of every other entry, by name.
     pub(super) entries: BTreeMap<String, u64>,
 }

@@ -43,6 +43,11 @@ impl Cursor {
         Cursor { since_ms: unix_ms, read_ms: unix_ms, positions: Vec::new(), delivered: Vec::new() }
     }
 
+    /// Whether the client has read nothing after its `since` time.
+    pub(crate) fn is_at_start(&self) -> bool {
+        self.positions.is_empty()
+    }
+
     /// The last sequence number read from `ring`.
     pub(super) fn position(&self, ring: u64) -> Option<u64> {
         self.positions.iter().find(|(id, _)| *id == ring).map(|(_, number)| *number)

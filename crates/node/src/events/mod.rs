@@ -1,42 +1,49 @@
-//! This node's bounded event log, and the merging of all nodes' logs.
+//! This node's bounded event log, the history of changes, and the merging of both with the logs of
+//! all nodes.
 //!
 //! ```text
-//!   upstream, cluster, node ─ sink ─▶ EventRing ─ read ─┐
-//!                              the peers' rings ─ calls ─┴─▶ merge ─▶ Events ─▶ `tidegate events`
+//!                              the peers' rings ─ calls ─┐
+//!   upstream, cluster, node ─ sink ─┬▶ EventRing ─ read ─┼─▶ merge ─▶ Events ─▶ `tidegate events`
+//!                           changes └▶ History ── Page ──┘
 //! ```
 //!
-//! Events are exchanged only on request. A follower holds a [`Cursor`] with its position in each
+//! Rings are exchanged only on request. A follower holds a [`Cursor`] with its position in each
 //! node's ring, so it can resume at any node, even after a restart.
 
 mod cursor;
+pub(crate) mod history;
+mod line;
 mod merge;
+mod page;
+mod sink;
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tidegate_admin::caller::{self, Caller};
-use tidegate_base::common::events::{Event, EventKind, EventSink};
-use tidegate_base::common::text::push_printable;
-use tidegate_base::common::time;
+use tidegate_admin::api_types::Author;
+use tidegate_base::common::events::Event;
 
 pub(crate) use self::cursor::Cursor;
-pub(crate) use self::merge::merge;
+pub(crate) use self::history::History;
+use self::line::sanitize_line;
+use self::merge::merge;
+pub(crate) use self::page::Page;
+pub(crate) use self::sink::{detect_record, sink};
 
 /// Maximum number of events that a node keeps.
 const MAX_STORED_EVENTS: usize = 4096;
 /// Maximum number of events per response, which must fit in a peer call.
 const MAX_EVENTS_PER_READ: usize = 1024;
-/// Maximum length of a subject or text, in bytes.
-const MAX_TEXT_BYTES: usize = 300;
 /// Events are held back for this long, so that other nodes can observe the same thing and it is
 /// reported once with all their names.
 pub(crate) const HOLD_BACK_DELAY: Duration = Duration::from_millis(500);
 /// Events with the same kind and subject from different nodes are merged within this many
 /// milliseconds.
 const MERGE_WINDOW_MS: u64 = 10_000;
+/// Turns the ID of a ring into the ID under which a cursor tracks its records while the ring does not
+/// respond. The position in the ring itself must not advance, because it has other events too.
+const RECORDS_ONLY: u64 = 1 << 48;
 
 /// The most recent events since this node started.
 #[derive(Debug)]
@@ -46,6 +53,8 @@ pub(crate) struct EventRing {
     /// The sequence number of the latest event, starting at 1.
     last_number: u64,
     entries: VecDeque<(Instant, NodeEvent)>,
+    /// The number of evicted events that are not in the history.
+    lost: u64,
     /// The node is shutting down, so events are no longer held back.
     shutting_down: bool,
 }
@@ -63,10 +72,15 @@ pub(crate) struct NodeEvent {
     text: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     cause: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    author: Option<Author>,
+    /// Whether the history has a record of the event.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_change: bool,
 }
 
 /// One node's response to an event query. The field names are a wire format.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct NodeEvents {
     /// The ID of the ring.
     ring: u64,
@@ -88,12 +102,18 @@ impl NodeEvents {
     pub(crate) fn has_held_back(&self) -> bool {
         !self.new.is_empty()
     }
+
+    /// Whether the events come from the history, in place of a ring that has not responded.
+    fn has_only_records(&self) -> bool {
+        self.ring & RECORDS_ONLY != 0
+    }
 }
 
 impl EventRing {
     /// Creates an empty event log. The top 48 bits of the random `id` identify it in cursors.
     pub(crate) fn new(id: u64) -> EventRing {
-        EventRing { id: id >> 16, last_number: 0, entries: VecDeque::new(), shutting_down: false }
+        let entries = VecDeque::new();
+        EventRing { id: id >> 16, last_number: 0, entries, lost: 0, shutting_down: false }
     }
 
     /// Stops holding events back, because the node is shutting down.
@@ -102,10 +122,18 @@ impl EventRing {
     }
 
     /// Stores an event that occurred at `now` and `unix_ms`.
-    pub(crate) fn add(&mut self, now: Instant, unix_ms: u64, event: Event) {
+    fn add(
+        &mut self,
+        now: Instant,
+        unix_ms: u64,
+        event: Event,
+        author: Option<Author>,
+    ) -> &NodeEvent {
         self.last_number += 1;
-        if self.entries.len() == MAX_STORED_EVENTS {
-            self.entries.pop_front();
+        if self.entries.len() == MAX_STORED_EVENTS
+            && let Some((_, evicted)) = self.entries.pop_front()
+        {
+            self.lost += u64::from(!evicted.is_change);
         }
         let event = NodeEvent {
             number: self.last_number,
@@ -114,8 +142,11 @@ impl EventRing {
             subject: sanitize_line(&event.subject),
             text: sanitize_line(&event.text),
             cause: event.cause.as_deref().map(sanitize_line),
+            author,
+            is_change: event.is_change,
         };
         self.entries.push_back((now, event));
+        &self.entries[self.entries.len() - 1].1
     }
 
     /// Returns the events that a client at `cursor` has not seen. The response also has recent
@@ -145,8 +176,10 @@ impl EventRing {
         if released.len() > MAX_EVENTS_PER_READ && !kinds.is_empty() {
             released.retain(|event| kinds.contains(&event.kind));
         }
-        let unseen = released.iter().filter(|event| event.number > known).count();
         let excess = released.len().saturating_sub(MAX_EVENTS_PER_READ);
+        // The history supplies the changes that this response lacks.
+        let is_lost = |event: &&&NodeEvent| event.number > known && !event.is_change;
+        let omitted = released[..excess].iter().filter(is_lost).count() as u64;
         let events = Vec::from_iter(released.into_iter().skip(excess).cloned());
         let held_back = held_back.take(MAX_EVENTS_PER_READ - events.len()).cloned().collect();
         NodeEvents {
@@ -154,56 +187,10 @@ impl EventRing {
             last: last.max(known.min(self.last_number)),
             events,
             known,
-            left_off: evicted.saturating_sub(known)
-                + unseen.saturating_sub(MAX_EVENTS_PER_READ) as u64,
+            left_off: evicted.saturating_sub(known).min(self.lost) + omitted,
             new: held_back,
         }
     }
-}
-
-/// Returns a sink that timestamps events and stores them in `ring`.
-pub(crate) fn sink(ring: &Arc<Mutex<EventRing>>) -> EventSink {
-    let ring = Arc::clone(ring);
-    EventSink::new(move |mut event| {
-        if let Some(caller) = caller::current() {
-            name_caller(&mut event, caller);
-        }
-        ring.lock().add(time::now(), time::unix_ms(), event);
-    })
-}
-
-/// Appends the admin client's address and token name to an event that its request caused.
-fn name_caller(event: &mut Event, caller: Caller) {
-    // A change can reveal these conditions, but does not cause them.
-    if matches!(
-        event.kind,
-        EventKind::BackendUp | EventKind::BackendDown | EventKind::CertificateExpiring
-    ) {
-        return;
-    }
-    let suffix = format!(" (requested by {caller})");
-    let room = MAX_TEXT_BYTES - suffix.len() - '…'.len_utf8();
-    event.text = truncate_line(&event.text, room) + &suffix;
-}
-
-/// Converts `text` to one printable line of bounded length.
-fn sanitize_line(text: &str) -> String {
-    truncate_line(text, MAX_TEXT_BYTES)
-}
-
-/// Converts `text` to one printable line. If it exceeds `max_bytes`, it is truncated and an
-/// ellipsis is appended.
-fn truncate_line(text: &str, max_bytes: usize) -> String {
-    let mut out = String::new();
-    for c in text.trim().chars() {
-        let c = if c.is_whitespace() { ' ' } else { c };
-        if out.len() + c.len_utf8() > max_bytes {
-            out.push('…');
-            break;
-        }
-        push_printable(&mut out, c);
-    }
-    out
 }
 
 #[cfg(test)]

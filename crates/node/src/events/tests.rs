@@ -3,6 +3,7 @@ use tidegate_base::common::events::EventKind;
 use tidegate_base::common::time;
 
 use super::cursor::DeliveredEvent;
+use super::line::MAX_TEXT_BYTES;
 use super::*;
 
 /// Nodes that share a clock.
@@ -50,7 +51,7 @@ impl TestCluster {
     fn add(&mut self, node: &str, event: Event) {
         let (now, unix_ms) = (self.now, self.unix_ms());
         let (_, ring) = self.rings.iter_mut().find(|(name, _)| *name == node).unwrap();
-        ring.add(now, unix_ms, event);
+        ring.add(now, unix_ms, event, None);
     }
 
     /// Replaces a node's ring, as a restart does.
@@ -289,6 +290,7 @@ fn ring_is_bounded_and_reports_omitted_events() {
                 cause: None,
                 is_change: false,
             },
+            None,
         );
     }
     let response = ring.read(nodes.now + HOLD_BACK_DELAY, &Cursor::since(0), &[]);
@@ -354,6 +356,7 @@ fn burst_of_events_does_not_hide_an_earlier_event_of_the_requested_kind() {
                 cause: None,
                 is_change: false,
             },
+            None,
         );
     }
     let kinds = [EventKind::ClientBanned.name().to_owned()];

@@ -27,7 +27,7 @@ use crate::change::build::RuleDeps;
 use crate::change::reload_status::ReloadStatus;
 use crate::change::round_robin::round_robin_start;
 use crate::change::usage_ids::{self, PreviousUsage};
-use crate::events::{self, EventRing};
+use crate::events::{self, EventRing, History};
 use crate::instance::Node;
 use crate::lifecycle::boot_error::BootError;
 use crate::lifecycle::last_good::LastGoodStore;
@@ -68,14 +68,16 @@ pub(super) async fn assemble(
     let key_store = KeyStore::open(&mut plan).map_err(BootError::ReplicationKeys)?;
     let phase = Arc::new(Phase::new(time::now(), takeover.is_some()));
     let event_ring = Arc::new(Mutex::new(EventRing::new(rand::random())));
-    let mut rule_deps = standalone_deps(&plan, events::sink(&event_ring), takeover)?;
+    let name = plan.cluster.as_ref().map_or("local".into(), |cluster| cluster.node_name.clone());
+    let history = History::new(plan.state_dir.clone());
+    let events = events::sink(name.clone(), event_ring.clone(), history.clone());
+    let mut rule_deps = standalone_deps(&plan, events, takeover)?;
     let sockets = takeover.map_or_else(SocketRegistry::default, Takeover::sockets);
     let listeners = Listeners::default();
     // Bind the admin address first, so that probes get a response during startup.
     let control_listeners = bind_control_listeners(&sockets, &plan.admin)?;
     let cache_listener = PeerListener::bind(&sockets, &plan).map_err(BootError::CachePeers)?;
 
-    let name = plan.cluster.as_ref().map_or("local".into(), |cluster| cluster.node_name.clone());
     let overrides = Overrides::new(new_writer_id(), &name);
     let inherited = takeover.map(|from| from.inherit(&overrides, &rule_deps.tickets));
     let mut inherited = inherited.transpose().map_err(BootError::Takeover)?;
@@ -166,6 +168,7 @@ pub(super) async fn assemble(
         overrides,
         sockets,
         event_ring,
+        history,
         rule_deps: Arc::new(rule_deps),
         workers: Arc::new(workers),
         memory: Arc::new(memory),

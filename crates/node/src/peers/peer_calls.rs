@@ -29,6 +29,7 @@ use tokio::time::timeout;
 
 use super::fanout;
 use super::large_responses::{LargeResponse, MAX_TOTAL_SIZE, TRANSFER_TIMEOUT};
+use crate::events::history::PullRequest;
 use crate::services::maintenance::MaintenanceRecord;
 
 /// Maximum concurrent transfers of large responses. They leave call slots free for other queries.
@@ -60,6 +61,10 @@ pub(crate) enum PeerQuery {
     },
     /// A request to delete the fallback certificate for this name. The response is whether there was one.
     DeleteFallback(String),
+    /// The sender's latest records for the history of changes.
+    NewChanges(Vec<String>),
+    /// The differences between the node's history of changes and that of the sender.
+    PullChanges(PullRequest),
     /// A connectivity test with the querying node, which has this ID and name.
     Hearing { id: String, name: String },
     /// The checksums of the node's keys files, htpasswd files and remembered revocations.

@@ -96,6 +96,9 @@ pub(crate) struct InheritedState {
     /// The results of the startup barrier. Version 0.8.0 has none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) topics: Option<TopicStates>,
+    /// The records that the file of the history lacks.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) unsaved_changes: Vec<String>,
     /// The peers that have locked this node out.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) rejecting_peers: Vec<SocketAddr>,

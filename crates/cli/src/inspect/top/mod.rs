@@ -36,6 +36,8 @@ use crate::console::{CliError, block_on, failed, is_dumb_terminal};
 
 /// Delay before retrying a node that did not respond.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The number of recorded changes that the list of events starts with.
+const MAX_CHANGES: usize = 200;
 /// Duration of a long poll for new events.
 const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time allowed beyond the long poll, because the node queries its peers.
@@ -175,7 +177,7 @@ fn watch_events(client: &Client, sender: &Sender<Message>) {
     let client = client.clone().with_timeout(LONG_POLL_TIMEOUT + POLL_GRACE);
     let mut cursor = "since=24h".to_owned();
     loop {
-        let path = format!("{}?{cursor}", GetEvents::PATH);
+        let path = format!("{}?{cursor}&max_changes={MAX_CHANGES}", GetEvents::PATH);
         let Ok(Ok((_, events))) = block_on(client.get_json::<Events>(&path)) else {
             sleep(RETRY_DELAY);
             continue;

@@ -54,10 +54,15 @@ impl<'a> Destination<'a> {
     fn has_state(&self) -> bool {
         let dir = &self.state_dir;
         let mut items = ITEMS.iter().filter(|item| item.scope != Scope::Host);
-        // Every standalone node writes these two files, even if it has nothing to save.
+        // Every standalone node writes the first two files, even if it has nothing to save. A reload
+        // or an upgrade adds the third.
         let is_unused = StateDir::has_never_joined(dir)
             && StateDir::peek(dir).is_some_and(|saved| saved.overrides.is_empty());
-        let ignored: &[_] = if is_unused { &[registry::NODE_STATE, registry::POOLS] } else { &[] };
+        let ignored: &[_] = if is_unused {
+            &[registry::NODE_STATE, registry::POOLS, registry::HISTORY]
+        } else {
+            &[]
+        };
         items.any(|item| !ignored.contains(item) && item.path(dir).exists())
     }
 

@@ -183,6 +183,9 @@ impl Reloader {
                     self.node.name
                 );
                 self.node.events.tell(EventKind::ConfigReloaded, &self.node.name, text);
+            } else if caller::current().is_some() {
+                // The file watcher may have applied this client's edit, and it knows no author.
+                self.record_reload("no changes since the last reload");
             }
             // A referenced file may have changed and already have been applied by its watcher.
             let changes = Some(ConfigChanges::between(&self.node.config.plan(), &plan))
@@ -245,8 +248,7 @@ impl Reloader {
                     }
                     more => format!("{more} rules added, changed or removed"),
                 };
-                let text = format!("{} reloaded its configuration: {summary}", self.node.name);
-                self.node.events.tell(EventKind::ConfigReloaded, &self.node.name, text);
+                self.record_reload(&summary);
                 self.expiry.emit_expiry_events();
                 self.reload_status.record_applied(&digest, Some(changes));
                 tracing::info!(target: LOG_TARGET, digest = &digest[..12.min(digest.len())], "reloaded");
@@ -254,6 +256,11 @@ impl Reloader {
             }
             Err(error) => self.reject_reload(&error),
         }
+    }
+
+    fn record_reload(&self, summary: &str) {
+        let text = format!("{} reloaded its configuration: {summary}", self.node.name);
+        self.node.events.tell_change(EventKind::ConfigReloaded, &self.node.name, text, None);
     }
 
     /// Reports that the file was rejected at startup with `reason`, and that the configuration

@@ -184,14 +184,17 @@ impl FileRefresher {
     fn report_change(&self, kind: FileKind) {
         tracing::info!(target: LOG_TARGET, "{} reloaded", label(kind));
         let text = format!("{} reloaded its {}", self.node.name, label(kind));
+        // With their own cause, frequent updates of a list cannot displace other records.
+        let record =
+            |event| self.node.events.tell_change(event, &self.node.name, text, Some("file"));
         match kind {
             FileKind::Credentials => {
-                self.node.events.tell(EventKind::CertificatesRenewed, &self.node.name, text);
+                record(EventKind::CertificatesRenewed);
                 self.expiry.warn_about_expiry();
             }
             FileKind::Overrides | FileKind::Networks | FileKind::GeoIp => {
                 self.reload_status.record_activation(&self.node.config.plan().digest);
-                self.node.events.tell(EventKind::ConfigReloaded, &self.node.name, text);
+                record(EventKind::ConfigReloaded);
             }
         }
     }

@@ -134,6 +134,7 @@ impl Admin {
             core.node.clone(),
             core.drain.clone(),
             core.event_ring.clone(),
+            core.history.clone(),
         ));
         let connectivity =
             Arc::new(Connectivity::new(core.node.clone(), core.rule_deps.resolver.clone()));
@@ -204,6 +205,7 @@ impl Admin {
             local: changes.rotation_participant.clone(),
         });
         let collector = Collector {
+            history: core.history.clone(),
             node: core.node.clone(),
             overrides: core.overrides.clone(),
             limiters: core.rule_deps.limiters.clone(),
@@ -220,6 +222,7 @@ impl Admin {
                 stores.last_backup.clone(),
             ),
             key_rotation,
+            history: core.history.clone(),
             gate: core.gate.clone(),
             auth_failures: core.auth_failures.clone(),
             shared_config: stores.shared_config.clone(),

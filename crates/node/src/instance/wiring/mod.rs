@@ -35,7 +35,8 @@ use crate::admin::problems::ProblemTimes;
 use crate::admin::servers::AdminServers;
 use crate::change::build::RuleDeps;
 use crate::change::reload_status::ReloadStatus;
-use crate::events::EventRing;
+use crate::events::history::HistoryService;
+use crate::events::{EventRing, History};
 use crate::lifecycle::upgrade::{CommandGate, OldProcesses, TokenDelegate};
 use crate::listeners::{AssignedPorts, Listeners};
 use crate::services::memory::MemoryMonitor;
@@ -74,6 +75,7 @@ pub(crate) struct Core {
     pub(super) auth_failures: Arc<Mutex<AuthFailures>>,
     /// This node's recent events.
     pub(super) event_ring: Arc<Mutex<EventRing>>,
+    pub(super) history: Arc<History>,
 }
 
 /// Lists the services that follow the lifecycle, in the order in which each step runs them.
@@ -120,6 +122,10 @@ pub(super) fn services(
         Box::new(features.quic_resets.clone()),
         Box::new(stores.lockouts.clone()),
         Box::new(stores.last_backup.clone()),
+        Box::new(Arc::new(HistoryService {
+            node: core.node.clone(),
+            history: core.history.clone(),
+        })),
         Box::new(features.kernel_forwarding.clone()),
         Box::new(features.flow_copies.clone()),
     ]);

@@ -5,12 +5,14 @@
 
 mod lifecycle;
 mod store;
+mod summary;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use tidegate_admin::api::purge::PurgeResult;
 use tidegate_admin::api_types::{MissingNode, NodeResponses};
+use tidegate_base::common::events::EventKind;
 use tidegate_base::common::metrics::Sink;
 use tidegate_base::common::time;
 use tidegate_cluster::cache::purges::{PurgeRange, Purges};
@@ -64,6 +66,7 @@ impl PurgeService {
 
     /// Issues `purges`, and waits until every reachable node has applied them.
     pub(crate) async fn purge(&self, purges: Vec<Purge>) -> NodeResponses<PurgeResult> {
+        self.node.events.tell(EventKind::CachePurged, "cache", summary::describe(&purges));
         let range = self.purges.issue(time::now(), purges);
         let local = self.confirm_purge(range).await;
         let mut responses = self.node.peers.query_all(&PeerQuery::Purged(range), local).await;

@@ -15,6 +15,7 @@ pub const ITEMS: &[Item] = &[
     ACTIVE_BACKENDS,
     UNCONFIRMED_CHOICES,
     WEBHOOKS,
+    HISTORY,
     REVISIONS,
     REVISION_MARKER,
     AWAITING_STATE,
@@ -154,6 +155,16 @@ pub const WEBHOOKS: Item = Item {
     repair: Repair::Monitor,
     damage: Damage::SetAside,
     backup: Backup::Omit,
+};
+
+/// New records are appended, so a copy could end within a record.
+pub const HISTORY: Item = Item {
+    name: "changes.log",
+    contents: "the history of changes",
+    scope: Scope::Cluster,
+    repair: Repair::Monitor,
+    damage: Damage::SetAside,
+    backup: Backup::Export,
 };
 
 /// Restored votes would break the node's later promises, and `files` is extracted from a revision.

@@ -47,6 +47,8 @@ fn sample_state(backends: usize) -> State {
         kind: "backend_down".into(),
         subject: "web/10.0.0.7:8081".into(),
         text: "10.0.0.7:8081 is down\u{202e}".into(),
+        author: None,
+        is_change: false,
     };
     state.add_events(vec![event]);
     state.switch_view(View::Backends);
