@@ -109,7 +109,7 @@ impl Overrides {
         }
         // A time of 0 gives the reset the lowest possible version, so that it cannot undo a command
         // that is still in transit.
-        let Ok(keys) = store.issue_split(now, 0, &Split::reset(route.clone())) else {
+        let Ok(keys) = store.issue_split(now, 0, &Split::ended(route.clone())) else {
             return false;
         };
         drop(store);

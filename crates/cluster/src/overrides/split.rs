@@ -17,6 +17,8 @@ use super::entry::{BackendRef, OverrideKey};
 /// Maximum number of groups in a split. Their weights must fit in a hostname.
 pub const MAX_SPLIT_GROUPS: usize = 32;
 
+/// Marks an automatic reset. Version 0.8.0 ignores the fingerprint of a reset.
+const ENDED_FINGERPRINT: u64 = 1;
 const DOMAIN: &str = ".split.invalid";
 /// The bytes of a hostname that are available for weights and backend hashes.
 const MAX_GROUP_BYTES: usize = 220;
@@ -24,7 +26,7 @@ const MAX_GROUP_BYTES: usize = 220;
 /// The weights that an operator has set for the groups of a route.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Split {
-    /// The route, as `rule/route`.
+    /// The route, as `rule/route`, or the upstream, as `upstream:NAME`.
     pub route: RuleName,
     /// One weight per group: inline groups by position, then upstreams by name. Empty for a reset.
     pub weights: Vec<u16>,
@@ -38,6 +40,16 @@ impl Split {
     /// Returns the split that restores the configured weights of `route`.
     pub fn reset(route: RuleName) -> Split {
         Split { route, weights: Vec::new(), fingerprint: 0, backend_hashes: Vec::new() }
+    }
+
+    /// Like [`Split::reset`], for a split that no node's configuration accepts anymore.
+    pub(super) fn ended(route: RuleName) -> Split {
+        Split { fingerprint: ENDED_FINGERPRINT, ..Split::reset(route) }
+    }
+
+    /// Whether this is the automatic end of a split, rather than an operator's reset.
+    pub fn has_ended(&self) -> bool {
+        self.weights.is_empty() && self.fingerprint == ENDED_FINGERPRINT
     }
 
     /// The number of backend hashes that fit next to the weights of `groups`. All fit for 14 groups.

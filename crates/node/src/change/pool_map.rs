@@ -9,8 +9,8 @@ use tidegate_config::Plan;
 
 use super::matching::{match_routes, unique_pairs};
 use super::moves::{Move, moves_in_route};
-use super::route_renames::RouteRenames;
 use super::route_table::{Route, RouteTable, is_upstream};
+use super::takeovers::Takeover;
 
 type Successors = BTreeMap<RuleName, BTreeSet<RuleName>>;
 
@@ -25,7 +25,6 @@ pub(crate) struct PoolMap {
     /// The successors among inline pools.
     renames: Successors,
     replacements: Successors,
-    routes: RouteRenames,
 }
 
 /// A change from one plan to another. Most reloads need no map, so it is computed on first use.
@@ -82,8 +81,7 @@ impl PoolMap {
                 }
             }
         }
-        let routes = RouteRenames::find(&old, &new, &matches);
-        PoolMap { old, new, moves, successors, renames, replacements, routes }
+        PoolMap { old, new, moves, successors, renames, replacements }
     }
 
     /// The backends that move into or out of an upstream.
@@ -96,14 +94,12 @@ impl PoolMap {
         self.renames.get(from).into_iter().flatten()
     }
 
-    /// The new name of the route `from`, which has several groups, if the change renames it.
-    pub(super) fn renamed_route(&self, from: &RuleName) -> Option<&RuleName> {
-        self.routes.names.get(from)
-    }
-
-    /// The routes with several groups, in any rule, to which the change gives the match `request_hash`.
-    pub(super) fn routes_gaining(&self, request_hash: u64) -> &[RuleName] {
-        self.routes.by_gained_match.get(&request_hash).map_or(&[], Vec::as_slice)
+    /// See [`super::takeovers::RequestLayout::takeovers`].
+    pub(super) fn takeovers(
+        &self,
+        is_relevant: impl Fn(&RuleName, &RuleName) -> bool,
+    ) -> Vec<Takeover<'_>> {
+        self.old.requests.takeovers(&self.new.requests, is_relevant)
     }
 
     /// The new pools that serve the routes of the old pool `from`, even with other backends.

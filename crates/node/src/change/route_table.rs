@@ -11,6 +11,7 @@ use tidegate_proxy::upstream::PoolPlan;
 
 use super::match_hash::tls_match_text;
 use super::route_id::{RouteId, RouteName};
+use super::takeovers::RequestLayout;
 use crate::overrides::backend_overrides::fingerprint;
 
 /// The fingerprints of a pool's configured backends, by address.
@@ -23,9 +24,8 @@ pub(crate) struct RouteTable {
     pub(crate) pools: BTreeMap<RuleName, Fingerprints>,
     /// The upstreams with groups by their key, each in the form of a route with that name.
     pub(crate) upstreams: BTreeMap<RuleName, Route>,
-    /// The nested routes that use their parent's action, by the parent's full name. They are not in
-    /// `routes`, and other processes do not report them.
-    pub(super) inheriting: BTreeMap<RuleName, Vec<RouteId>>,
+    /// Empty in a partial table, and in a table from 0.8.0.
+    pub(super) requests: RequestLayout,
 }
 
 /// A rule's default backends, an HTTP route, a TLS route or a mirror.
@@ -90,6 +90,7 @@ impl RouteTable {
     }
 
     fn add_rule(&mut self, rule: &RuleSpec) {
+        self.requests.add(rule);
         self.add_backends(rule);
         if let Some(http) = &rule.http {
             for route in &http.routes {
@@ -125,8 +126,7 @@ impl RouteTable {
         let pools = groups.iter().map(|group| self.add_pool(&group.pool)).collect();
         let weights = groups.iter().map(|group| group.weight).collect();
         let route = Route { weights, ..Route::remote(id, pools) };
-        let Some(name) = &source.upstream else { return route };
-        let key = PoolKey::Upstream(name).to_name();
+        let Some(key) = source.upstream_key() else { return route };
         self.upstreams.entry(key.clone()).or_insert_with(|| Route {
             id: RouteId::named(RouteName::Plain(key.clone())),
             ..route.clone()
@@ -137,8 +137,6 @@ impl RouteTable {
     fn add_http_route(&mut self, rule: &RuleSpec, route: &RoutePlan) {
         // The parent stands for such a route, because it owns the pools and their split.
         if route.inherits_action() {
-            let parent = PoolKey::route(&rule.name.0, route.action_owner()).to_name();
-            self.inheriting.entry(parent).or_default().push(RouteId::http(rule, route));
             return;
         }
         let id = RouteId::http(rule, route);

@@ -14,9 +14,9 @@ use tidegate_cluster::overrides::{IssuedSplit, Split};
 use tidegate_config::Plan;
 use tidegate_proxy::RuleSpec;
 use tidegate_proxy::plan::GroupSource;
-use tidegate_proxy::plan::http_plan::{Group, RouteAction, RoutePlan};
+use tidegate_proxy::plan::http_plan::{Group, RouteAction};
 
-use crate::change::route_id::{RouteId, RouteName};
+use crate::change::route_id::RouteName;
 use crate::change::route_table::{Fingerprints, Route, RouteTable};
 
 /// A view of a route or an upstream with several groups in a [`RouteTable`].
@@ -45,17 +45,18 @@ impl<'a> WeightedGroup<'a> {
         self.backends.keys().map(String::as_str).collect()
     }
 
+    /// Whether both groups have the same upstream, or a backend in common. One common backend is
+    /// enough, because a group can gain or lose backends in the same edit.
+    pub(crate) fn is_like(&self, other: &WeightedGroup<'_>) -> bool {
+        (self.upstream.is_some() && self.upstream == other.upstream)
+            || self.backends.keys().any(|address| other.backends.contains_key(address))
+    }
+
     /// Hashes the sorted addresses of the backends. Splits store this hash, so it must never
     /// change.
     fn backend_hash(&self) -> u32 {
         let addresses = self.backends.keys();
         addresses.fold(1_u64, |hash, address| stable_hash(hash, address.as_bytes())) as u32
-    }
-}
-
-impl AsRef<RouteId> for SplitRoute<'_> {
-    fn as_ref(&self) -> &RouteId {
-        &self.route.id
     }
 }
 
@@ -153,6 +154,31 @@ impl<'a> SplitRoute<'a> {
 
     pub(crate) fn inline_groups(&self) -> impl Iterator<Item = &WeightedGroup<'a>> {
         self.groups.iter().filter(|group| group.upstream.is_none())
+    }
+
+    /// The position of each of these groups in `other`. Returns `None` unless both have the same
+    /// groups. Groups can overlap, so an equal upstream and equal backends take precedence.
+    pub(crate) fn positions_in(&self, other: &SplitRoute<'_>) -> Option<Vec<usize>> {
+        if self.groups.len() != other.groups.len() {
+            return None;
+        }
+        let tests: [fn(&WeightedGroup<'_>, &WeightedGroup<'_>) -> bool; 3] = [
+            |one, other| one.upstream.is_some() && one.upstream == other.upstream,
+            |one, other| one.backends.keys().eq(other.backends.keys()),
+            |one, other| one.is_like(other),
+        ];
+        let mut positions = vec![None; self.groups.len()];
+        let mut unused = Vec::from_iter(0..other.groups.len());
+        for is_same in tests {
+            for (group, position) in self.groups.iter().zip(&mut positions) {
+                if position.is_none() {
+                    let found =
+                        unused.iter().position(|index| is_same(group, &other.groups[*index]));
+                    *position = found.map(|found| unused.remove(found));
+                }
+            }
+        }
+        positions.into_iter().collect()
     }
 
     /// The weights in effect: those of `split` if it applies, or else the configured ones.
@@ -299,10 +325,10 @@ pub(crate) fn apply<'a>(
         }
         let edited = &mut plan.to_mut().rules[index];
         for shared in edited.groups.values_mut() {
-            set(upstream_key(&shared.source), &mut shared.source, &mut shared.groups);
+            set(shared.source.upstream_key(), &mut shared.source, &mut shared.groups);
         }
         for route in edited.http.iter_mut().flat_map(|http| &mut http.routes) {
-            let name = owner_name(rule, route);
+            let name = rule.owner_of(route);
             if let RouteAction::Forward(groups) = &mut route.action {
                 set(Some(name), &mut route.group_source, groups);
             }
@@ -311,22 +337,12 @@ pub(crate) fn apply<'a>(
     plan
 }
 
-/// The name of the upstream or route that lists the backends of `route`, and so owns its split.
-pub(crate) fn owner_name(rule: &RuleSpec, route: &RoutePlan) -> RuleName {
-    upstream_key(&route.group_source)
-        .unwrap_or_else(|| PoolKey::route(&rule.name.0, route.action_owner()).to_name())
-}
-
-pub(crate) fn upstream_key(source: &GroupSource) -> Option<RuleName> {
-    Some(PoolKey::Upstream(source.upstream.as_ref()?).to_name())
-}
-
 /// The names of the splits that can apply to `rule`.
 fn split_names(rule: &RuleSpec) -> impl Iterator<Item = RuleName> {
     let routes = rule.http.iter().flat_map(|http| &http.routes);
     let routes = routes.filter(|route| route.action.groups().len() > 1);
-    let of_rule = rule.groups.values().filter_map(|shared| upstream_key(&shared.source));
-    of_rule.chain(routes.map(|route| owner_name(rule, route)))
+    let of_rule = rule.groups.values().filter_map(|shared| shared.source.upstream_key());
+    of_rule.chain(routes.map(|route| rule.owner_of(route)))
 }
 
 /// The weights of all groups of `rule`.
@@ -344,10 +360,10 @@ pub(crate) fn has_same_splits(left: &RuleSpec, right: &RuleSpec) -> bool {
 pub(crate) fn cache_note(plan: &Plan, name: &RuleName, weights: &[u32]) -> &'static str {
     let is_cached = plan.rules.iter().any(|rule| {
         let Some(http) = &rule.http else { return false };
-        let default = rule.groups.get(&None).and_then(|shared| upstream_key(&shared.source));
+        let default = rule.groups.get(&None).and_then(|shared| shared.source.upstream_key());
         let mut cached = http.routes.iter().filter(|route| route.options.cache.is_some());
         http.options.cache.is_some() && default.as_ref() == Some(name)
-            || cached.any(|route| owner_name(rule, route) == *name)
+            || cached.any(|route| rule.owner_of(route) == *name)
     });
     if !is_cached || weights.iter().filter(|weight| **weight > 0).count() < 2 {
         return "";

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use tidegate_base::common::{PoolKey, RuleName};
+
 use crate::upstream::PoolPlan;
 
 /// A group of backends with a weighted share of the traffic.
@@ -21,6 +23,13 @@ pub struct GroupSource {
     pub upstream: Option<Arc<str>>,
     /// The version of the latest `tidegate split` of these groups, or 0. It is equal on all nodes.
     pub split_version: u64,
+}
+
+impl GroupSource {
+    /// `upstream:NAME`, under which a split of the upstream is stored.
+    pub fn upstream_key(&self) -> Option<RuleName> {
+        Some(PoolKey::Upstream(self.upstream.as_ref()?).to_name())
+    }
 }
 
 /// The groups of an upstream, as one rule or route uses them.

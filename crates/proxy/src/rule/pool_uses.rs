@@ -3,6 +3,8 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use tidegate_base::common::{PoolKey, RuleName};
+
 use crate::plan::http_plan::{Group, RoutePlan};
 use crate::plan::{GroupSource, RuleSpec};
 use crate::upstream::PoolPlan;
@@ -65,6 +67,13 @@ impl RuleSpec {
         let of_rule = self.groups.values().map(|shared| (&shared.source, &shared.groups[..]));
         let routes = self.http.iter().flat_map(|http| &http.routes);
         of_rule.chain(routes.map(|route| (&route.group_source, route.action.groups())))
+    }
+
+    /// The key of the upstream with groups that `route` uses, or else the full name of the route that
+    /// lists its backends. A split is stored under this name.
+    pub fn owner_of(&self, route: &RoutePlan) -> RuleName {
+        let listing_route = || PoolKey::route(&self.name.0, route.action_owner()).to_name();
+        route.group_source.upstream_key().unwrap_or_else(listing_route)
     }
 
     /// The name and the groups of each upstream with groups, once for each use.

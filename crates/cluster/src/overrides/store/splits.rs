@@ -41,10 +41,10 @@ impl IssuedSplit {
         }
     }
 
-    /// Whether this is the result of [`IssuedSplit::copy_to`] on `original`.
+    /// Whether this has the version of a copy of `original`. A copy may name its groups differently.
     pub fn is_copy_of(&self, original: &IssuedSplit) -> bool {
-        let copy = original.copy_to(&self.split.route);
-        copy.since_ms == self.since_ms && copy.split == self.split
+        original.since_ms.saturating_add(COPY_VERSION_STEP) == self.since_ms
+            && original.split.weights.len() == self.split.weights.len()
     }
 }
 

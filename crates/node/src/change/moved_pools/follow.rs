@@ -202,11 +202,12 @@ impl MovedPools {
             return;
         }
         let saved = self.saved_layout();
-        if saved.is_none() && self.pool_overrides.has_backend_overrides() {
+        if saved.is_none() {
             // The configuration of a new node counts as an edit of the peers' configurations.
             for remote in tables.values() {
                 let map =
                     PoolMap::between(remote.clone(), RouteTable::of(&self.node.config.plan()));
+                self.copy_splits_at_startup(&map);
                 self.issue_copies(self.copies_with_new_pools(&map, None));
             }
         }

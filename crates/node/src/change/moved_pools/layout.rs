@@ -8,6 +8,7 @@ use tidegate_proxy::RuleSpec;
 
 use crate::change::route_id::{RouteId, RouteName};
 use crate::change::route_table::{Fingerprints, Route, RouteTable, is_upstream};
+use crate::change::takeovers::RequestLayout;
 
 /// The pools of a configuration. The field names are a wire and storage format.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -20,37 +21,39 @@ pub(crate) struct PoolLayout {
     /// The mirror pool of each `rule/route`. The route is empty for the rule's own backends.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     mirrors: BTreeMap<RuleName, RuleName>,
-    /// The routes with several groups. Only an upgrade sends them.
+    /// The routes and the upstreams with several groups.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     split_routes: BTreeMap<RuleName, SplitDetails>,
+    /// The groups of each upstream that has any.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    upstreams: BTreeMap<RuleName, Vec<RuleName>>,
+    #[serde(default, skip_serializing_if = "RequestLayout::is_empty")]
+    requests: RequestLayout,
 }
 
-/// The properties that a new process needs in order to recognize a renamed route with a split.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct SplitDetails {
-    request_hash: Option<u64>,
     weights: Vec<u32>,
+    /// The upstream whose groups the route uses.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    upstream: Option<RuleName>,
 }
 
 impl PoolLayout {
-    /// The layout for peers and for the state directory. It has no hashes of matches, because a match
-    /// can contain secrets.
     pub(crate) fn new<'a>(rules: impl IntoIterator<Item = &'a RuleSpec>) -> Self {
-        let mut layout = PoolLayout::for_upgrade(RouteTable::new(rules));
-        layout.split_routes.clear();
-        layout
-    }
-
-    /// Converts `table` to the layout for the new process of an upgrade. It includes the match hash
-    /// and the weights of each route with several groups.
-    pub(crate) fn for_upgrade(table: RouteTable) -> Self {
-        let mut layout = PoolLayout { pools: table.pools, ..PoolLayout::default() };
-        for Route { id, pools, weights, .. } in table.routes {
+        let RouteTable { routes, pools, upstreams, requests } = RouteTable::new(rules);
+        let mut layout = PoolLayout { pools, requests, ..PoolLayout::default() };
+        for (key, Route { pools, weights, .. }) in upstreams {
+            layout.split_routes.insert(key.clone(), SplitDetails { weights, upstream: None });
+            layout.upstreams.insert(key, pools);
+        }
+        for Route { id, pools, weights, upstream, .. } in routes {
             match (id.name, pools.first().cloned()) {
                 (Some(RouteName::Plain(name)), _) => {
                     if pools.len() > 1 {
-                        let details = SplitDetails { request_hash: id.request_hash, weights };
-                        layout.split_routes.insert(name.clone(), details);
+                        layout
+                            .split_routes
+                            .insert(name.clone(), SplitDetails { weights, upstream });
                     }
                     layout.routes.insert(name, pools);
                 }
@@ -66,19 +69,18 @@ impl PoolLayout {
         layout
     }
 
-    /// Rebuilds a route table from the layout. Its routes are identified by name, and have a match
-    /// hash and weights only if the layout includes them.
-    pub(super) fn into_table(mut self) -> RouteTable {
-        let mut routes = Vec::new();
-        for (name, pools) in self.routes {
-            let details = self.split_routes.remove(&name);
-            let mut route = Route::remote(RouteId::named(RouteName::Plain(name)), pools);
-            if let Some(details) = details {
-                route.id.request_hash = details.request_hash;
-                route.weights = details.weights;
-            }
-            routes.push(route);
-        }
+    /// Rebuilds a route table from the layout. Its routes are identified by name.
+    pub(in crate::change) fn into_table(mut self) -> RouteTable {
+        let mut named = |name: RuleName, pools| {
+            let SplitDetails { weights, upstream } =
+                self.split_routes.remove(&name).unwrap_or_default();
+            let route = Route::remote(RouteId::named(RouteName::Plain(name)), pools);
+            Route { weights, upstream, ..route }
+        };
+        let upstreams = self.upstreams.into_iter();
+        let upstreams = upstreams.map(|(key, pools)| (key.clone(), named(key, pools))).collect();
+        let mut routes =
+            Vec::from_iter(self.routes.into_iter().map(|(name, pools)| named(name, pools)));
         for (rule, tls_routes) in self.tls_routes {
             for (label, pool) in tls_routes {
                 let name = RouteName::Tls { rule: rule.clone(), label };
@@ -88,7 +90,7 @@ impl PoolLayout {
         for (name, pool) in self.mirrors {
             routes.push(Route::remote(RouteId::named(RouteName::Mirror(name)), vec![pool]));
         }
-        RouteTable { routes, pools: self.pools, ..RouteTable::default() }
+        RouteTable { routes, pools: self.pools, upstreams, requests: self.requests }
     }
 }
 

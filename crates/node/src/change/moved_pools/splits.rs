@@ -1,4 +1,4 @@
-//! Copies the splits of renamed routes.
+//! Copies splits to the routes and upstreams that take over their requests.
 
 use std::borrow::Cow;
 
@@ -18,16 +18,25 @@ impl MovedPools {
         split_overrides::apply(plan, change.new, &self.split_copies(change))
     }
 
-    /// Copies the splits of the routes that `change` renames. The caller must switch to the new plan
+    /// Copies the splits whose requests `change` moves. The caller must switch to the new plan
     /// immediately, because the nodes end a split whose route no node has.
     pub(crate) fn copy_splits_at_reload(&self, change: &PlanChange<'_>) {
         self.issue_splits(&self.split_copies(change));
     }
 
-    /// Copies the splits of the routes that a restart or an upgrade renames.
+    /// Copies the splits whose requests move in a restart or an upgrade, or on a new node. A node
+    /// must start with its file, so it can only log the splits that do not follow.
     pub(super) fn copy_splits_at_startup(&self, map: &PoolMap) {
         let stored = self.pool_overrides.splits_and_resets();
-        self.issue_splits(&SplitChange::new(map, &stored).copies());
+        let change = SplitChange::new(map, &stored);
+        self.issue_splits(&change.copies());
+        // An assumed layout lacks the groups that it cannot know.
+        if map.old.requests.is_empty() {
+            return;
+        }
+        for effect in change.check().unwrap_or_else(|error| vec![error]) {
+            tracing::warn!(target: LOG_TARGET, %effect, "the new configuration affects a split");
+        }
     }
 
     fn split_copies(&self, change: &PlanChange<'_>) -> Splits {
@@ -42,7 +51,7 @@ impl MovedPools {
         for (route, copy) in copies {
             if let Err(error) = self.overrides.issue_split(time::now(), copy.since_ms, &copy.split)
             {
-                tracing::error!(target: LOG_TARGET, %route, %error, "cannot keep the split of a renamed route");
+                tracing::error!(target: LOG_TARGET, %route, %error, "cannot copy a split");
             }
         }
     }

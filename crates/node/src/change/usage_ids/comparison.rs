@@ -63,7 +63,7 @@ pub(super) fn find_moves(old: &UsageIds, new: &UsageIds) -> Vec<MovedRequests> {
 }
 
 /// The pairs of an `old` and a `new` route that pass `is_relevant`, and both serve some request.
-pub(super) fn shared_routes(
+pub(crate) fn shared_routes(
     old: &RuleLayout,
     new: &RuleLayout,
     is_relevant: impl Fn(usize, usize) -> bool,
@@ -103,7 +103,7 @@ fn changed_routes(
 }
 
 /// Pairs the rules that share an address, and then the rules that [have moved](MOVED_RULE).
-fn pair_rules(old: &[RuleLayout], new: &[RuleLayout]) -> BTreeSet<(usize, usize)> {
+pub(crate) fn pair_rules(old: &[RuleLayout], new: &[RuleLayout]) -> BTreeSet<(usize, usize)> {
     let mut by_address: HashMap<_, _> =
         old.iter().map(|rule| (&rule.listen, rule.is_udp, &rule.name)).zip(0..).collect();
     let (mut pairs, mut added) = (BTreeSet::new(), Vec::new());

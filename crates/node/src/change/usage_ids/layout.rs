@@ -57,6 +57,11 @@ pub(super) fn describe_rule(rule: &RuleSpec, lists: &[List<'_>]) -> RuleLayout {
     }
 }
 
+/// Describes `rule` as one route that matches everything.
+pub(crate) fn describe_without_limits(rule: &RuleSpec) -> RuleLayout {
+    describe_rule(rule, &[])
+}
+
 /// A digest that is equal on all nodes that run this version of the rule, whatever their addresses.
 pub(super) fn rule_digest(rule: &RuleLayout) -> u64 {
     let counters = Vec::from_iter(rule.limits.iter().map(CountingLimit::counter));
@@ -105,7 +110,7 @@ fn describe_routes(rule: &RuleSpec, http: &HttpPlan, limits: &[CountingLimit]) -
     routes
 }
 
-fn describe_match(matches: &RouteMatch) -> RouteLayout {
+pub(crate) fn describe_match(matches: &RouteMatch) -> RouteLayout {
     let paths = matches.paths.iter().map(|path| match path {
         PathMatch::Exact(path) => PathLayout::Exact(path.clone()),
         PathMatch::Prefix(prefix) => PathLayout::Prefix(prefix.clone()),

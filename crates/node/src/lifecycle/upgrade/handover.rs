@@ -45,7 +45,6 @@ use crate::change::carryover::{export_adaptive_limits, export_backends};
 use crate::change::moved_pools::PoolLayout;
 use crate::change::reload::FileRefresher;
 use crate::change::reload_status::ReloadStatus;
-use crate::change::route_table::RouteTable;
 use crate::change::warnings::{running_limits, unreported_limit_warnings};
 use crate::lifecycle::requests::UpgradeRequest;
 use crate::lifecycle::service_manager;
@@ -328,7 +327,7 @@ impl Attempt<'_> {
                 .zone_rates
                 .extend(pool.zone_rate().map(|rate| (pool.plan().rule.to_string(), rate)));
         }
-        let pools = PoolLayout::for_upgrade(RouteTable::of(&upgrader.node.config.plan()));
+        let pools = PoolLayout::new(upgrader.node.config.plan().rules.iter());
         let handover = Handover { state, buckets_length, sender, earlier, quic, pools, services };
         Ok((handover, Attachments { data, descriptors }))
     }

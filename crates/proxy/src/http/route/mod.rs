@@ -23,7 +23,6 @@ pub(super) use inherited::InheritedLimits;
 pub use parts::{RouteMirror, RouteParts};
 pub use protection::Protections;
 pub(super) use rewrite_targets::RewriteTargets;
-use tidegate_base::common::PoolKey;
 use tidegate_http::message::field_name::is_alias;
 use tidegate_http::rewriting::edits::Edits;
 use tidegate_http::rewriting::rewrite::Rewrite;
@@ -197,8 +196,8 @@ impl Route {
             sticky: sticky.map(|(sticky, pool)| {
                 let name = parts.full_name.as_ref().unwrap_or(&pool.plan().rule);
                 let mut sessions = StickySessions::new(sticky, &name.0, &parts.cookie_keys);
-                if let Some(upstream) = &source.upstream {
-                    sessions.share_cookie(&PoolKey::Upstream(upstream).to_string());
+                if let Some(upstream) = source.upstream_key() {
+                    sessions.share_cookie(&upstream.0);
                 }
                 Box::new(sessions.with_route_options(plan))
             }),
