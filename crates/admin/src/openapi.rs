@@ -104,6 +104,7 @@ fn derive_schemas() -> Value {
         shared_config::ApplyReport,
         shared_config::ConfigDiff,
         shared_config::ConfigHistory,
+        splits::SplitProgress,
         splits::SplitRequest,
         splits::Splits,
         tail::TailBatch,

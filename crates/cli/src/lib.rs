@@ -151,7 +151,7 @@ enum Command {
     /// configuration that supersedes it
     #[command(subcommand)]
     Backend(BackendCommand),
-    /// Show or change a route's group weights on every node
+    /// Show or change the group weights of an upstream or a route on every node
     Split(operate::split::SplitArgs),
     /// Remove responses from the HTTP cache on every node. Waits for the nodes to confirm, and exits
     /// 1 if any node does not

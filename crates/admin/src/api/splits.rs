@@ -8,12 +8,12 @@ use super::commands::{CommandError, parse_body};
 #[cfg(test)]
 use crate::schema_types;
 
-/// The body of `POST /api/v1/splits`.
+/// The body of `POST /api/v1/splits`, and of the operations below that path.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct SplitRequest {
-    /// `rule/route`, or a rule that has only one route with groups.
+    /// An upstream with groups, `rule/route`, or a rule that has only one route with groups.
     pub route: String,
     /// The weight of every group, by upstream name or one-based position.
     #[serde(default)]
@@ -22,7 +22,7 @@ pub struct SplitRequest {
     /// Whether to restore the configured weights.
     #[serde(default)]
     pub reset: bool,
-    /// Whether to proceed even if no group with a weight has a usable backend.
+    /// Whether to proceed even if working traffic would move to groups in which no backend responds.
     #[serde(default)]
     pub force: bool,
 }
@@ -49,6 +49,23 @@ pub struct SplitGroup {
     pub configured_weight: u32,
     /// The group's fraction of the route's total weight.
     pub share: f64,
+}
+
+/// Whether a condition that `tidegate split --wait` waits for is met in the whole cluster.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct SplitProgress {
+    /// True if every node has confirmed the condition.
+    pub complete: bool,
+    /// Describes what is missing. Each entry starts with the name of a node.
+    pub remaining: Vec<String>,
+}
+
+impl SplitProgress {
+    /// The progress while these things are `remaining`.
+    pub fn new(remaining: Vec<String>) -> Self {
+        SplitProgress { complete: remaining.is_empty(), remaining }
+    }
 }
 
 impl SplitRequest {

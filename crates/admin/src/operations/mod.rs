@@ -38,7 +38,7 @@ use crate::api::shared_config::{
     self, ApplyOutcome, ApplyReport, ChangeRequest, ConfigChange, ConfigDiff, ConfigHistory,
     DiffQuery,
 };
-use crate::api::splits::{SplitRequest, Splits};
+use crate::api::splits::{SplitProgress, SplitRequest, Splits};
 use crate::api::tail::{TailBatch, TailRequest};
 use crate::api::upgrade;
 use crate::api_types::{
@@ -257,6 +257,20 @@ operations! {
 
     /// Change the group weights of a route on all nodes
     SetSplit(SplitRequest) -> Done: Change "/api/v1/splits" { body: Some("SplitRequest") }
+        |input| SplitRequest::from_body(input.body);
+
+    /// Run the health checks of the groups that a split would give more traffic, on all nodes
+    CheckSplit(SplitRequest) -> SplitProgress: Lookup "/api/v1/splits/check"
+        { body: Some("SplitRequest") }
+        |input| SplitRequest::from_body(input.body);
+
+    /// Show what the groups to which a split gives weight 0 still serve on all nodes
+    GetSplitStatus(SplitRequest) -> SplitProgress: Lookup "/api/v1/splits/status"
+        { body: Some("SplitRequest") }
+        |input| SplitRequest::from_body(input.body);
+
+    /// Close the connections of the groups to which a split gives weight 0, on all nodes
+    CutSplit(SplitRequest) -> Done: Change "/api/v1/splits/cut" { body: Some("SplitRequest") }
         |input| SplitRequest::from_body(input.body);
 
     /// Create a token with which one new host can join the cluster

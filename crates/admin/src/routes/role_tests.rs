@@ -17,7 +17,7 @@ const GRANTS: [(&[&str], &str); 5] = [
     (
         &["deploy"],
         "SetSplit DrainBackend GetDrainStatus UndrainBackend AddBackend RemoveBackend \
-         SetBackendWeight",
+         SetBackendWeight CheckSplit GetSplitStatus CutSplit",
     ),
     (&["support"], "ShowLimitKey ResetLimitKey Tail Explain"),
     (&["api-keys"], "GetApiKeys AddApiKey SetApiKeys RevokeApiKeys RemoveApiUser ImportApiKeys"),

@@ -69,8 +69,8 @@ impl Audience {
         match id {
             _ if View::of(id).is_some() => Audience::Readers,
             GetOverview | GetEvents | GetLimitedClients | GetSplits => Audience::Readers,
-            SetSplit | DrainBackend | GetDrainStatus | UndrainBackend | AddBackend
-            | RemoveBackend | SetBackendWeight => Audience::Deploy,
+            SetSplit | CheckSplit | GetSplitStatus | CutSplit | DrainBackend | GetDrainStatus
+            | UndrainBackend | AddBackend | RemoveBackend | SetBackendWeight => Audience::Deploy,
             ShowLimitKey | ResetLimitKey | Tail | Explain => Audience::Support,
             GetApiKeys | AddApiKey | SetApiKeys | RevokeApiKeys | RemoveApiUser | ImportApiKeys => {
                 Audience::KeyStore

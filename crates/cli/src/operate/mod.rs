@@ -3,7 +3,6 @@
 pub(crate) mod apply;
 pub(crate) mod certificates;
 pub(crate) mod credentials;
-mod drain_wait;
 pub(crate) mod export_config;
 pub(crate) mod forget;
 pub(crate) mod gossip_keys;
@@ -17,3 +16,4 @@ pub(crate) mod purge;
 pub(crate) mod split;
 mod state_dir;
 pub(crate) mod upgrade;
+mod wait;

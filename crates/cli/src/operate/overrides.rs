@@ -1,17 +1,17 @@
 //! Commands that set cluster-wide overrides: bans, drains and backend changes.
 
 use std::io::{self, IsTerminal};
-use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use serde_json::json;
 use tidegate_admin::api::commands::CommandKind;
 use tidegate_admin::client::ClientError;
 use tidegate_admin::humanize::list;
+use tidegate_admin::operations::GetDrainStatus;
 use tidegate_base::common::text::masked_lines;
 
-use super::drain_wait::wait_for_drain;
-use crate::admin_api::{NodeArgs, admin_client, parse_duration_arg};
+use super::wait::{REQUEST_TIMEOUT, WaitArgs, WaitError};
+use crate::admin_api::{NodeArgs, admin_client};
 use crate::console::{CliError, block_on, confirm, failed, print};
 
 #[derive(Args, Clone, Debug)]
@@ -42,14 +42,10 @@ pub(crate) struct UnbanArgs {
 #[derive(Args, Clone, Debug)]
 pub(crate) struct DrainCommandArgs {
     /// Also close the backend's open connections on every node, and move its sticky clients
-    #[arg(long)]
+    #[arg(long, conflicts_with = "cut_after")]
     cut: bool,
-    /// Wait until the backend has no connections on any node
-    #[arg(long)]
-    wait: bool,
-    /// Fail if `--wait` has not finished within this time
-    #[arg(long, value_name = "DURATION", default_value = "5m", requires = "wait", value_parser = parse_duration_arg)]
-    timeout: Duration,
+    #[command(flatten)]
+    wait: WaitArgs,
     #[command(flatten)]
     drain: DrainArgs,
 }
@@ -167,17 +163,38 @@ pub(crate) fn unban(args: &UnbanArgs) -> Result<(), CliError> {
 
 /// Runs `tidegate drain`. With `cut`, the backend's open connections are closed as well.
 pub(crate) fn drain(args: &DrainCommandArgs) -> Result<(), CliError> {
-    let DrainCommandArgs { cut, wait, timeout, drain: DrainArgs { selector, force } } = args;
+    let DrainCommandArgs { cut, wait, drain: DrainArgs { selector, force } } = args;
     let BackendSelectorArgs { backend, rule, route, upstream, node } = selector;
     let mut body = selector_body(backend, rule, route, upstream);
     body["cut"] = json!(cut);
     remove_from_service(node, CommandKind::Drain, body, *force)?;
-    if !wait {
+    if !wait.is_enabled() {
         return Ok(());
     }
-    let (client, selector) = (admin_client(node)?, selector_body(backend, rule, route, upstream));
-    block_on(wait_for_drain(client, backend, &selector, *timeout))??;
-    print_result(&format!("{backend} has no connections on any node"))
+    let client = admin_client(node)?.with_timeout(REQUEST_TIMEOUT);
+    let selector = selector_body(backend, rule, route, upstream);
+    let status = async || client.call_with::<GetDrainStatus>("", &selector).await;
+    let poll = async || status().await.map(|(_, status)| status.remaining());
+    let cut = async || -> Result<(), ClientError> {
+        // The cut is another drain, which must not revert an `undrain` during the wait.
+        let (_, status) = status().await?;
+        if status.nodes.first().is_some_and(|node| node.undrained_pools.is_empty()) {
+            let mut body = selector.clone();
+            body["cut"] = json!(true);
+            client.run_command(CommandKind::Drain, &body).await?;
+        }
+        Ok(())
+    };
+    match block_on(wait.until_idle(backend, poll, cut))? {
+        Ok(()) => print_result(&format!("{backend} has no connections on any node")),
+        Err(WaitError::Rejected(error)) => Err(CliError::Failed(format!(
+            "{backend} is drained, but its connections are unknown: {error}"
+        ))),
+        Err(WaitError::TimedOut(details)) => Err(CliError::Failed(format!(
+            "{backend} may still be in use after {details}\nThe drain was not undone. Wait longer \
+             with `--timeout`, or close the connections with `--cut` or `--cut-after`."
+        ))),
+    }
 }
 
 pub(crate) fn undrain(args: &BackendSelectorArgs) -> Result<(), CliError> {
@@ -197,7 +214,8 @@ fn remove_from_service(
         return run_command(node, kind, &body);
     }
     body["keep_last"] = json!(true);
-    let pools = match block_on(admin_client(node)?.run_command(kind, &body))? {
+    let client = admin_client(node)?.with_timeout(REQUEST_TIMEOUT);
+    let pools = match block_on(client.run_command(kind, &body))? {
         Err(ClientError::LastUsableBackend(_, pools)) => list(&pools),
         result => return print_result(&result.map_err(failed)?),
     };

@@ -180,6 +180,9 @@ serve! {
     GetDrainStatus => |api, selector| api.drains.cluster_status(&selector).await;
     GetSplits => |api, route| api.split_commands.list_splits(route.as_deref());
     SetSplit => |api, request| Ok(Done { done: api.split_commands.set_split(&request).await? });
+    CheckSplit => |api, request| api.split_commands.check_split(&request).await;
+    GetSplitStatus => |api, request| api.split_commands.split_status(&request).await;
+    CutSplit => |api, request| Ok(Done { done: api.split_commands.cut_split(&request).await? });
     PurgeCache => |api, purges| Ok(api.purge_service.purge(purges).await);
     Tail => |api, request| {
         let service = Arc::clone(&api.tail_service);

@@ -185,6 +185,12 @@ impl QueryServer {
                 self.split_commands.confirm_split(&route, &weights).await?;
                 to_json(&true)
             }
+            PeerQuery::CheckSplit { split, is_repeated } => {
+                to_json(&self.split_commands.local_health(&split.into(), is_repeated).await?)
+            }
+            PeerQuery::SplitLoad { split, cut } => {
+                to_json(&self.split_commands.local_load(&split.into(), cut).await?)
+            }
             PeerQuery::SplitRoutes => to_json(&self.obsolete_overrides.split_route_ids()),
             PeerQuery::ObsoleteOverrides => to_json(&self.obsolete_overrides.obsolete_ids()),
             PeerQuery::PoolLayout { unless_digest } => {

@@ -125,6 +125,10 @@ impl PlanActivator {
             && let Err(reason) = guard.check(&previous, &next).await
         {
             self.discovery.configure(&current);
+            // Building `next` has resized the cluster-wide limits that it shares with the running
+            // rules. Building those rules from it restores them.
+            let running_plan = self.pool_overrides.plan_for_build(&current);
+            drop(build::build_snapshot(&running_plan, &next, &[], &self.rule_deps));
             return Err(BootError::LostTraffic(reason));
         }
         self.reloadables.reload(&plan, Reload::Load).await;

@@ -115,6 +115,10 @@ pub(crate) enum PeerQuery {
     OverridesArrived(Vec<OverrideReceipt>),
     /// Confirmation that the node has applied these group weights, which are empty for a reset.
     Split { route: String, weights: Vec<u16> },
+    /// The health of the groups that gain traffic. A repeated query waits for the same checks.
+    CheckSplit { split: SplitQuery, is_repeated: bool },
+    /// What the groups with weight 0 still serve. With `cut`, their connections are closed first.
+    SplitLoad { split: SplitQuery, cut: bool },
     /// The IDs of the node's routes with several groups, or null while its rules are provisional.
     SplitRoutes,
     /// The IDs of the backend overrides and choices that the node's final rules have superseded.
@@ -164,6 +168,15 @@ pub(crate) struct DrainQuery {
     pub(crate) aliases: Vec<String>,
     /// Whether to inspect every open connection, in addition to reading the pools' counters.
     pub(crate) with_survey: bool,
+}
+
+/// A split in a query. The field names are a wire format.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct SplitQuery {
+    pub(crate) route: String,
+    /// Empty for a reset.
+    pub(crate) weights: Vec<u16>,
+    pub(crate) fingerprint: u64,
 }
 
 /// A key in a rate limit. The field names are a wire format.

@@ -17,9 +17,12 @@ use tokio::time::timeout;
 
 use super::PlannedCommand;
 use super::backend_names::display_name;
-use super::consequences::{Reach, check_last_backend, shared_address_warning, sticky_note};
+use super::consequences::{
+    Reach, check_last_backend, recheck_alternatives, shared_address_warning, sticky_note,
+};
 use super::scope::{NamedPool, Scope, all_pools, join_truncated, upstream_hint};
 use super::undrain::{drained_name_hint, plan_undrain};
+use crate::availability::Recheck;
 use crate::overrides::backend_overrides;
 use crate::overrides::pools::PoolOverrides;
 use crate::overrides::resolved_names::{
@@ -48,6 +51,19 @@ impl BackendPlanner {
         BackendPlanner { config, resolver, pool_overrides }
     }
 
+    /// Returns the `keep_last` argument for a command that takes a backend out of service.
+    pub(super) async fn recheck_if(
+        &self,
+        keep_last: bool,
+        selector: &BackendSelector,
+    ) -> Option<Recheck> {
+        if !keep_last {
+            return None;
+        }
+        let (snapshot, backend) = (self.config.snapshot(), &selector.backend);
+        Some(recheck_alternatives(&snapshot, &self.pool_names_containing(backend), backend).await)
+    }
+
     /// Plans a drain of the backend in every selected pool that contains it. With `keep_last`,
     /// fails if clients would be left without a usable backend. `node_hosts` are the IP addresses
     /// of the cluster's members.
@@ -55,7 +71,7 @@ impl BackendPlanner {
         &self,
         selector: &BackendSelector,
         node_hosts: &[IpAddr],
-        keep_last: bool,
+        keep_last: Option<&Recheck>,
         close_connections: bool,
     ) -> Result<PlannedCommand, CommandError> {
         let (file_plan, backend) = (self.config.plan(), &selector.backend);
@@ -261,7 +277,7 @@ impl BackendPlanner {
     pub(super) fn remove_backend(
         &self,
         selector: &BackendSelector,
-        keep_last: bool,
+        keep_last: Option<&Recheck>,
     ) -> Result<PlannedCommand, CommandError> {
         let (file_plan, running) = (self.config.plan(), self.pool_overrides.running_plan());
         let selector = &self.with_configured_name(selector, &file_plan, &running)?;
@@ -309,7 +325,7 @@ impl BackendPlanner {
         &self,
         selector: &BackendSelector,
         weight: u32,
-        keep_last: bool,
+        keep_last: Option<&Recheck>,
     ) -> Result<PlannedCommand, CommandError> {
         let (file_plan, running) = (self.config.plan(), self.pool_overrides.running_plan());
         let selector = &self.with_configured_name(selector, &file_plan, &running)?;
@@ -507,10 +523,10 @@ mod tests {
         let overrides = fixtures::overrides();
         let pools = Arc::new(PoolOverrides::new(config.clone(), overrides.clone()));
         let planner = BackendPlanner::new(config, fixtures::resolver(), pools.clone());
-        let (removal, ..) = planner.remove_backend(&select("127.0.0.1:1"), false).unwrap();
+        let (removal, ..) = planner.remove_backend(&select("127.0.0.1:1"), None).unwrap();
         overrides.issue(time::now(), 1, &removal, None).unwrap();
         assert_eq!(pools.running_plan().rules[0].pool.backends.len(), 1);
-        let error = planner.remove_backend(&select("127.0.0.1:2"), false).unwrap_err();
+        let error = planner.remove_backend(&select("127.0.0.1:2"), None).unwrap_err();
         assert!(error.message().contains("is the last backend of web"));
     }
 }

@@ -1,19 +1,21 @@
 //! Warnings about a command's side effects: a pool left without backends, sticky clients that stay,
 //! or an override that a restart would lose.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tidegate_admin::api::commands::CommandError;
-use tidegate_base::common::Endpoint;
+use tidegate_base::common::{Endpoint, RuleName, time};
 use tidegate_cluster::Cluster;
 use tidegate_config::Plan;
 use tidegate_proxy::Snapshot;
 use tidegate_proxy::plan::http_plan::{HttpOptions, StickyPlan};
-use tidegate_proxy::upstream::{BackendStatus, Pool, PoolMemo, STICKY_DRAIN_TIMEOUT_SECS};
+use tidegate_proxy::upstream::{BackendStatus, Pool, STICKY_DRAIN_TIMEOUT_SECS};
 
 use super::scope::{NamedPool, join_truncated};
 use crate::admin::listed_pools::listed_groups;
+use crate::availability::{RECHECK_TIMEOUT, Recheck};
 use crate::pool_group::can_serve;
 
 /// The addresses of a name that a command takes out of service.
@@ -25,22 +27,49 @@ pub(super) enum Reach {
     AllAddresses,
 }
 
+/// Runs the health checks of the backends that would take over from `backend` in the pools with
+/// these `names`. Waits only until each pool has another backend that responds.
+pub(super) async fn recheck_alternatives(
+    snapshot: &Snapshot,
+    names: &HashSet<RuleName>,
+    backend: &Endpoint,
+) -> Recheck {
+    let mut pools = Vec::new();
+    for (_, group) in listed_groups(snapshot) {
+        if group.pools.iter().any(|(_, pool)| names.contains(&pool.plan().rule)) {
+            pools.extend(
+                group.pools.iter().filter(|(weight, _)| *weight > 0).map(|(_, pool)| *pool),
+            );
+        }
+    }
+    let recheck = Recheck::start(pools, time::now());
+    let has_alternative = |pool: &Pool| {
+        let statuses = recheck.status(pool).backends;
+        statuses.iter().any(|status| serves_without(pool, status, backend, Reach::AllAddresses))
+    };
+    recheck.wait(time::now() + RECHECK_TIMEOUT, has_alternative).await;
+    recheck
+}
+
 /// Returns a warning to append to the response if taking `backend` out of `pools` leaves
 /// clients without a backend, or leaves some of its addresses in service.
 ///
 /// # Errors
-/// Clients would be left without a backend, and `keep_last` is set.
+/// Clients would be left without a backend, and `keep_last` has the results of
+/// [`recheck_alternatives`].
 pub(super) fn check_last_backend(
     snapshot: &Snapshot,
     pools: &[NamedPool<'_>],
     backend: &Endpoint,
     reach: Reach,
-    keep_last: bool,
+    keep_last: Option<&Recheck>,
 ) -> Result<String, CommandError> {
-    let affected = pools_left_unserved(snapshot, pools, backend, reach);
+    let stored = Recheck::default();
+    let affected =
+        pools_left_unserved(snapshot, pools, backend, reach, keep_last.unwrap_or(&stored));
     match affected.is_empty() {
         true => Ok(shared_address_warning(snapshot, pools, backend, reach)),
-        false if keep_last => Err(CommandError::LastUsableBackend(affected)),
+        false if keep_last.is_some() => Err(CommandError::LastUsableBackend(affected)),
         false => {
             let exception = sticky_exception(&sticky_effect(snapshot, pools, backend, reach));
             let pools = join_truncated(affected.into_iter());
@@ -178,23 +207,32 @@ fn pools_left_unserved(
     pools: &[NamedPool<'_>],
     backend: &Endpoint,
     reach: Reach,
+    health: &Recheck,
 ) -> Vec<String> {
     let scope: HashSet<_> = pools.iter().map(|pool| &pool.plan.rule).collect();
-    // Whether a backend would be in service after the command.
-    let remains = |pool: &Pool, status: &BackendStatus| {
-        if scope.contains(&pool.plan().rule) {
-            serves_without(pool, status, backend, reach)
-        } else {
-            can_serve(pool.plan(), status)
-        }
+    // Whether a pool serves clients before and after the command.
+    let evaluate = |pool: &Pool| {
+        let (statuses, is_affected) =
+            (health.status(pool).backends, scope.contains(&pool.plan().rule));
+        let remains = |status: &BackendStatus| match is_affected {
+            true => serves_without(pool, status, backend, reach),
+            false => can_serve(pool.plan(), status),
+        };
+        (statuses.iter().any(BackendStatus::is_usable), statuses.iter().any(remains))
     };
-    let groups = listed_groups(snapshot).into_iter().map(|(_, group)| group);
-    let (mut before, mut after) = (PoolMemo::default(), PoolMemo::default());
-    let unserved = groups.filter(|group| {
-        group.has_usable_backend(&mut before, |_, status| status.is_usable())
-            && !group.has_usable_backend(&mut after, remains)
-    });
-    unserved.map(|group| group.name.to_string()).collect()
+    let (mut evaluated, mut unserved) = (HashMap::new(), Vec::new());
+    for (_, group) in listed_groups(snapshot) {
+        let (mut serves_before, mut serves_after) = (false, false);
+        for (_, pool) in group.pools.iter().filter(|(weight, _)| *weight > 0) {
+            let key = Arc::as_ptr(pool.base());
+            let (before, after) = *evaluated.entry(key).or_insert_with(|| evaluate(pool));
+            (serves_before, serves_after) = (serves_before || before, serves_after || after);
+        }
+        if serves_before && !serves_after {
+            unserved.push(group.name.to_string());
+        }
+    }
+    unserved
 }
 
 /// Whether the backend with this `status` is still in service after `removed` has left `pool`.

@@ -6,13 +6,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidegate_base::common::time;
+use serde::de::DeserializeOwned;
+use tidegate_admin::humanize::natural_order;
+use tidegate_base::common::{NodeName, time};
 use tidegate_cluster::MemberState;
 use tidegate_cluster::overrides::{OverrideKey, OverrideReceipt, Overrides};
 
 use super::confirmations::{Confirmations, Unconfirmed};
 use crate::change::snapshots::SnapshotPublisher;
 use crate::overrides::bans::BanEnforcer;
+use crate::peers::peer_calls::{PeerError, PeerQuery, Reply, Target};
 use crate::services::attendance::Attendance;
 use crate::state::NodeHandles;
 
@@ -80,9 +83,33 @@ impl OverrideDelivery {
         Ok(())
     }
 
+    /// Runs `query` on the peers, and `local` on this node. Returns a reply for every node that may be
+    /// running: first this node, then the peers by name, and then those that no query reaches.
+    pub(crate) async fn query_every_node<T: DeserializeOwned>(
+        &self,
+        query: &PeerQuery,
+        local: impl Future<Output = Result<T, String>>,
+    ) -> Vec<Reply<T>> {
+        // A node that fails or returns during the query must appear in one of the lists.
+        let mut unreached = self.unreached_nodes();
+        let (local, mut replies) = tokio::join!(local, self.node.peers.call(Target::All, query));
+        replies.sort_by(|a, b| natural_order(&a.node.0, &b.node.0));
+        let result = local.map_err(PeerError::Refused);
+        replies.insert(0, Reply { node: self.node.name.clone(), result });
+        unreached.extend(self.unreached_nodes());
+        for reply in &replies {
+            unreached.remove(&*reply.node.0);
+        }
+        for (node, why) in unreached {
+            let node = NodeName::from(node.as_str());
+            replies.push(Reply { node, result: Err(PeerError::Refused(why)) });
+        }
+        replies
+    }
+
     /// The nodes that no query reaches, although they may be running. A node that has left is not
     /// among them, because it has closed its connections first.
-    pub(super) fn unreached_nodes(&self) -> Unconfirmed {
+    fn unreached_nodes(&self) -> Unconfirmed {
         let mut nodes = self.absent_members();
         for absent in self.attendance.absent_members() {
             if !self.attendance.may_be_running(&absent) {

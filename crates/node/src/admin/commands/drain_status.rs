@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use tidegate_admin::api::commands::{BackendId, BackendSelector, CommandError};
 use tidegate_admin::api::drain_status::{DrainStatus, NodeDrainStatus};
-use tidegate_admin::api_types::{MissingNode, NodeResponses};
+use tidegate_admin::api_types::MissingNode;
 use tidegate_base::common::{BackendSocket, Endpoint};
 
 use super::backend_names::resolve_name;
@@ -18,7 +18,7 @@ use crate::admin::connections::LiveConnections;
 use crate::admin::listed_pools::listed_pools;
 use crate::lifecycle::upgrade::OldProcesses;
 use crate::overrides::resolved_names::equivalent_hostnames;
-use crate::peers::peer_calls::{DrainQuery, PeerQuery};
+use crate::peers::peer_calls::{DrainQuery, PeerQuery, Reply};
 use crate::state::NodeHandles;
 
 pub(crate) struct DrainMonitor {
@@ -59,7 +59,7 @@ impl DrainMonitor {
     /// A phrase to display after this node's name.
     pub(crate) async fn local_status(&self, query: &DrainQuery) -> Result<NodeDrainStatus, String> {
         // This also refreshes the counts that the pools inherit from the old processes.
-        self.old_processes.update_overrides().await;
+        self.old_processes.confirm_overrides().await?;
         let PoolCounts { mut status, exclusive_addresses } =
             self.count_in_pools(query).ok_or("cannot parse the address of the backend")?;
         if query.with_survey && !exclusive_addresses.is_empty() {
@@ -85,22 +85,18 @@ impl DrainMonitor {
     }
 
     async fn query_nodes(&self, query: DrainQuery) -> DrainStatus {
-        // A node that fails or returns during the query must appear in one of the lists.
-        let mut unreached = self.delivery.unreached_nodes();
-        let local = self.local_status(&query).await;
-        let NodeResponses { nodes, mut missing } = self
-            .node
-            .peers
-            .query_all::<NodeDrainStatus>(&PeerQuery::DrainStatus(query), local)
-            .await;
-        unreached.extend(self.delivery.unreached_nodes());
-        for (node, why) in unreached {
-            let has_responded = nodes.iter().any(|response| response.node == node);
-            if !has_responded && missing.iter().all(|listed| listed.node != node) {
-                missing.push(MissingNode { node, why });
+        let (mut nodes, mut missing) = (Vec::new(), Vec::new());
+        let peer_query = PeerQuery::DrainStatus(query.clone());
+        let replies = self.delivery.query_every_node(&peer_query, self.local_status(&query)).await;
+        for Reply { node, result } in replies {
+            match result {
+                Ok(status) => nodes.push(status),
+                Err(why) => {
+                    missing.push(MissingNode { node: node.to_string(), why: why.to_string() })
+                }
             }
         }
-        DrainStatus::new(nodes.into_iter().map(|response| response.answer).collect(), missing)
+        DrainStatus::new(nodes, missing)
     }
 
     /// Returns `None` if the query has an invalid address.

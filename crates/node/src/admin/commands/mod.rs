@@ -104,7 +104,13 @@ impl Commands {
             Command::Unban { client } => self.plan_unban(client)?,
             Command::Drain { selector, keep_last, close_connections } => {
                 let (selector, hosts) = (resolve(selector)?, self.node.member_hosts());
-                self.planner.drain_backend(&selector, &hosts, keep_last, close_connections)?
+                let keep_last = self.planner.recheck_if(keep_last, &selector).await;
+                self.planner.drain_backend(
+                    &selector,
+                    &hosts,
+                    keep_last.as_ref(),
+                    close_connections,
+                )?
             }
             Command::Undrain(selector) => self.planner.undrain_backend(&resolve(selector)?)?,
             Command::Add { selector, weight } => {
@@ -113,10 +119,14 @@ impl Commands {
                 self.planner.add_backend(&selector, &addresses, weight)?
             }
             Command::Remove { selector, keep_last } => {
-                self.planner.remove_backend(&resolve(selector)?, keep_last)?
+                let selector = resolve(selector)?;
+                let keep_last = self.planner.recheck_if(keep_last, &selector).await;
+                self.planner.remove_backend(&selector, keep_last.as_ref())?
             }
             Command::SetWeight { selector, weight, keep_last } => {
-                self.planner.set_backend_weight(&resolve(selector)?, weight, keep_last)?
+                let selector = resolve(selector)?;
+                let keep_last = self.planner.recheck_if(keep_last && weight == 0, &selector).await;
+                self.planner.set_backend_weight(&selector, weight, keep_last.as_ref())?
             }
         };
         for (key, _) in &overrides {

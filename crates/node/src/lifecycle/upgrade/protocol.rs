@@ -59,6 +59,10 @@ pub(super) enum Request {
     Report { overrides: Option<String>, with_metrics: bool },
     /// To an old process: list or close connections. Returns the result of the admin API.
     Connections(ConnectionOperation),
+    /// To an old process: run the health checks of these pools. The reply is empty.
+    RecheckPools(Vec<String>),
+    /// To an old process: close the connections of these idle pools. The reply is empty.
+    CutPools(Vec<String>),
     /// To an old process: poll a tail. Returns the result of the admin API.
     Tail(Box<TailRequest>),
     /// To an old process: reopen the access log.

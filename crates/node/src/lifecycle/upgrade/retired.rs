@@ -8,6 +8,7 @@ use rustix::process::Signal;
 use tidegate_base::common::time;
 use tidegate_cluster::overrides::Overrides;
 use tidegate_discovery::Watches;
+use tidegate_proxy::upstream::Pool;
 use tidegate_proxy::{QuicRouter, Workers};
 use tokio::time::{sleep_until, timeout};
 
@@ -21,6 +22,7 @@ use super::state;
 use crate::admin::connections::LiveConnections;
 use crate::admin::servers::AdminServers;
 use crate::admin::tail::{TailScope, TailService, Tails};
+use crate::availability::Recheck;
 use crate::change::activator::PlanActivator;
 use crate::change::snapshots::SnapshotPublisher;
 use crate::lifecycle::drain::close_remaining_connections;
@@ -188,6 +190,19 @@ impl Retired {
                     }
                 });
             }
+            Request::RecheckPools(names) => {
+                let recheck = Recheck::start(&self.find_pools(&names), time::now());
+                tokio::spawn(async move {
+                    recheck.finish().await;
+                    responder.reply(()).await;
+                });
+            }
+            Request::CutPools(names) => {
+                for pool in self.find_pools(&names).iter().filter(|pool| pool.is_idle()) {
+                    pool.cut_all();
+                }
+                tokio::spawn(responder.reply(()));
+            }
             Request::Tail(request) => {
                 tokio::spawn(async move {
                     match Arc::clone(&deps.tail_service)
@@ -243,6 +258,12 @@ impl Retired {
             },
             _ => _ = tokio::spawn(responder.fail("unexpected request".to_owned())),
         }
+    }
+
+    fn find_pools(&self, names: &[String]) -> Vec<Arc<Pool>> {
+        let snapshot = self.deps.config.snapshot();
+        let is_named = |pool: &&Arc<Pool>| names.iter().any(|name| **name == *pool.plan().rule.0);
+        snapshot.pools().filter(is_named).cloned().collect()
     }
 
     /// Switches to the link to a newer current process, or to none. The ID of that process is

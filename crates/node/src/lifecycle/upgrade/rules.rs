@@ -25,11 +25,41 @@ const SERVICE_BATCH_INTERVAL: Duration = Duration::from_millis(50);
 impl OldProcesses {
     /// Sends the node's overrides to all old processes, and waits until they apply them.
     pub(crate) async fn update_overrides(&self) {
+        // A frozen process receives them when it continues.
+        let _ = self.confirm_overrides().await;
+    }
+
+    /// Like [`OldProcesses::update_overrides`].
+    ///
+    /// # Errors
+    /// A process has not replied. The phrase is to be displayed after this node's name.
+    pub(crate) async fn confirm_overrides(&self) -> Result<(), &'static str> {
         // Every request for a report carries the changed overrides.
         let reports = self.list().into_iter().map(|process| async move {
             process.recount(Duration::MAX).await;
         });
-        let _ = timeout(CONFIRM_TIMEOUT, join_all(reports)).await;
+        match timeout(CONFIRM_TIMEOUT, join_all(reports)).await {
+            Ok(_) => Ok(()),
+            Err(_) => Err("has an old process that does not respond"),
+        }
+    }
+
+    /// Makes all old processes run the health checks of these `pools`, and waits briefly for them.
+    pub(crate) async fn recheck_pools(&self, pools: Vec<String>) {
+        self.request_all(&Request::RecheckPools(pools)).await;
+    }
+
+    /// Makes all old processes close the connections of these `pools`, if the pools are idle.
+    pub(crate) async fn cut_pools(&self, pools: Vec<String>) {
+        self.request_all(&Request::CutPools(pools)).await;
+    }
+
+    /// Sends `request` to all old processes. A process of a version that lacks the request ignores it.
+    async fn request_all(&self, request: &Request) {
+        let processes = self.list();
+        let calls =
+            Vec::from_iter(processes.iter().map(|process| process.link.call::<()>(request)));
+        let _ = timeout(CONFIRM_TIMEOUT, join_all(calls)).await;
     }
 
     /// Waits until all old processes have read the saved changes of the credential store.

@@ -1,0 +1,123 @@
+//! Reports and closes what the groups with weight 0 still serve after a split.
+
+use std::borrow::Cow;
+
+use tidegate_admin::api::commands::CommandError;
+use tidegate_admin::api::splits::{SplitProgress, SplitRequest};
+use tidegate_base::common::events::EventKind;
+use tidegate_base::common::text::phrases::pluralize;
+use tidegate_cluster::overrides::{IssuedSplit, Split};
+
+use super::{LOG_TARGET, SplitCommands, pool_names};
+use crate::change::route_table::RouteTable;
+use crate::overrides::split_overrides;
+use crate::peers::peer_calls::{PeerQuery, Reply};
+
+impl SplitCommands {
+    /// Reports whether every node has applied the split, and has nothing in flight at its groups with
+    /// weight 0.
+    ///
+    /// # Errors
+    /// The request is invalid.
+    pub(crate) async fn split_status(
+        &self,
+        request: &SplitRequest,
+    ) -> Result<SplitProgress, CommandError> {
+        let (split, _) = self.plan_split(request)?;
+        let mut remaining = Vec::new();
+        for Reply { node, result } in self.cluster_load(&split, false).await {
+            let phrases = result.unwrap_or_else(|why| vec![why.to_string()]);
+            remaining.extend(phrases.iter().map(|phrase| format!("{node} {phrase}")));
+        }
+        Ok(SplitProgress::new(remaining))
+    }
+
+    /// Closes the connections of the groups with weight 0 on every node that has applied the split.
+    ///
+    /// # Errors
+    /// The request is invalid, or its weights are not in effect.
+    pub(crate) async fn cut_split(&self, request: &SplitRequest) -> Result<String, CommandError> {
+        let (split, _) = self.plan_split(request)?;
+        let groups = self.groups(&split).unwrap_or_default();
+        if groups.iter().any(|group| group.current != group.next) {
+            let problem = "has other weights; list them with `tidegate split`";
+            return Err(CommandError::Conflict(format!("{} {problem}", split.route)));
+        }
+        let mut message =
+            format!("the connections of the groups of {} with weight 0 are closed", split.route);
+        tracing::info!(target: LOG_TARGET, "command accepted: {message}");
+        self.node.events.tell(EventKind::ConnectionsClosed, split.route.to_string(), &message);
+        for Reply { node, result } in self.cluster_load(&split, true).await {
+            if let Err(why) = result {
+                message += &format!("\nwarning: not confirmed: {node} {why}");
+            }
+        }
+        Ok(message)
+    }
+
+    /// Returns a phrase for each group with weight 0 that is busy on this node, including its old
+    /// processes. With `cut`, the connections of these groups are closed first.
+    ///
+    /// # Errors
+    /// A phrase to display after this node's name.
+    pub(crate) async fn local_load(&self, split: &Split, cut: bool) -> Result<Vec<String>, String> {
+        self.await_split(&split.route, &split.weights).await?;
+        let mut groups = self.groups(split)?;
+        groups.retain(|group| group.next == 0);
+        if let Some(group) = groups.iter().find(|group| !group.pool.is_idle()) {
+            return Err(format!("sends other traffic to group {}", group.name));
+        }
+        // This also refreshes the counts that the pools inherit from the old processes.
+        let confirmed = self.old_processes.confirm_overrides().await;
+        if cut {
+            groups.iter().for_each(|group| group.pool.cut_all());
+            self.old_processes.cut_pools(pool_names(&groups)).await;
+        }
+        confirmed?;
+        // A worker may have selected a group just before the split, and not have counted it yet.
+        self.snapshots.workers.settled().await;
+        let mut phrases = Vec::new();
+        for group in groups {
+            let count = group.pool.in_flight();
+            if count > 0 {
+                phrases.push(format!(
+                    "has {} in group {}",
+                    pluralize(count, "connection"),
+                    group.name
+                ));
+            }
+        }
+        Ok(phrases)
+    }
+
+    /// Fails if a group to which `split` gives weight 0 would keep traffic from another route.
+    pub(super) fn check_groups_become_idle(&self, split: &Split) -> Result<(), CommandError> {
+        let (plan, mut splits) = (self.node.config.plan(), self.pool_overrides.splits());
+        let issued_by = self.node.name.clone();
+        splits.insert(
+            split.route.clone(),
+            IssuedSplit { split: split.clone(), issued_by, since_ms: 0 },
+        );
+        let table = RouteTable::of(&split_overrides::apply(Cow::Borrowed(&*plan), &plan, &splits));
+        for group in self.groups(split).unwrap_or_default().iter().filter(|group| group.next == 0) {
+            let key = &group.pool.plan().rule;
+            if let Some(user) =
+                table.routes.iter().find(|route| route.active_pools().contains(&key))
+            {
+                let user =
+                    user.reported_name.as_deref().unwrap_or("a mirror").trim_end_matches('/');
+                return Err(CommandError::Conflict(format!(
+                    "group {} would not become idle, because {user} uses it too; move that traffic \
+                     first, or omit `--wait`",
+                    group.name
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    async fn cluster_load(&self, split: &Split, cut: bool) -> Vec<Reply<Vec<String>>> {
+        let query = PeerQuery::SplitLoad { split: split.into(), cut };
+        self.delivery.query_every_node(&query, self.local_load(split, cut)).await
+    }
+}
