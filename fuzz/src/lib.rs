@@ -16,7 +16,7 @@ pub mod operator;
 pub type Target = (&'static str, fn(&[u8]));
 
 /// All targets.
-pub const ALL: [Target; 41] = [
+pub const ALL: [Target; 42] = [
     ("acme", cluster::acme::fuzz),
     ("api_keys", auth::api_keys::fuzz),
     ("bundle", cluster::bundle::fuzz),
@@ -30,6 +30,7 @@ pub const ALL: [Target; 41] = [
     ("grpc", http::grpc::fuzz),
     ("haproxy", operator::haproxy::fuzz),
     ("hello", net::hello::fuzz),
+    ("history", cluster::history::fuzz),
     ("http2", http::http2::fuzz),
     ("http3", http::http3::fuzz),
     ("http_cache", http::cache::fuzz),

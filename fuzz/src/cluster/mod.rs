@@ -5,6 +5,7 @@ pub mod bundle;
 pub mod codec;
 pub mod datagram;
 pub mod flows;
+pub mod history;
 pub mod records;
 pub mod replication;
 pub mod state;

@@ -3,6 +3,7 @@
 import { set, setMessage } from "./dom.js";
 import { setState, allowed, ban, reload, signOut } from "./actions.js";
 import { drawDetail, selection } from "./detail.js";
+import { withEvent } from "./events.js";
 import { extend } from "./history.js";
 import { draw, drawNavigation } from "./sections.js";
 import { listen } from "./stream.js";
@@ -13,7 +14,6 @@ import { apiUrl, followSignInLinks, grants, showSignIn, tokens } from "./session
 
 /** The node sends an update every second. After this many seconds without one, the data is stale. */
 const STALE_AFTER_S = 5;
-const MAX_EVENTS = 200;
 
 const byId = (id) => document.getElementById(id);
 const state = {};
@@ -32,9 +32,8 @@ function applyUpdate(update) {
   scheduleRender();
 }
 
-/** Keeps the latest event first. The node sends an event again when another node reports it. */
 function addEvent(event) {
-  state.events = [event, ...(state.events ?? []).filter((old) => old.id !== event.id)].slice(0, MAX_EVENTS);
+  state.events = withEvent(state.events ?? [], event);
   scheduleRender();
 }
 

@@ -5,6 +5,7 @@
 // appears, and a follower connects if it receives nothing for a while. Web Locks and shared workers would require a
 // trusted TLS certificate.
 
+import { MAX_EVENTS } from "./events.js";
 import { apiUrl } from "./session.js";
 
 /**
@@ -42,7 +43,8 @@ export function listen(onMessage, onRejected) {
   const connect = () => {
     stop();
     // The origin determines whether the page is read-only, and the node cannot see it behind a proxy.
-    const source = new EventSource(apiUrl(`api/v1/overview/stream?since=24h&origin=${encodeURIComponent(location.origin)}`));
+    const query = `since=366d&max_changes=${MAX_EVENTS}&origin=${encodeURIComponent(location.origin)}`;
+    const source = new EventSource(apiUrl(`api/v1/overview/stream?${query}`));
     [stream, turn, lastMessage] = [source, `${Date.now()} ${Math.random()}`, performance.now()];
     const forward = ({ type, data }) => {
       restartTimer(type);

@@ -5,6 +5,7 @@ pub(crate) mod browser;
 mod cache;
 mod certificates;
 mod cluster;
+mod history;
 mod incident;
 mod legibility;
 mod manual;

@@ -1,5 +1,6 @@
 //! `backup` and `restore` without a service manager. acme/production covers the service.
 
+mod changes;
 mod history;
 mod identity;
 

@@ -47,6 +47,7 @@ pub(crate) fn for_target(target: &str) -> Vec<Vec<u8>> {
         "grpc" => http::grpc(),
         "haproxy" => crate::fuzzed::targets::operator::haproxy::seeds(),
         "hello" => client_hellos(),
+        "history" => crate::fuzzed::targets::cluster::history::seeds(),
         "http2" => http::frames(),
         "http3" => crate::fuzzed::targets::http::http3::seeds(),
         "http_cache" => http::cache_exchanges(),
