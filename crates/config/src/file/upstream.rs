@@ -14,7 +14,7 @@ section! {
         /// Skipped if unset, so that the digest of other upstreams equals that of 0.8.0.
         #[serde(skip_serializing_if = "Option::is_none")]
         groups: Option<Items<UpstreamGroup>>
-            => optional(Kind::NonEmptyList(&Section(UpstreamGroup::KEYS)));
+            => optional(List(&Section(UpstreamGroup::KEYS)));
         balance: Balance = Rule::default().balance => rule_key("balance");
         hash_balance_factor: Option<HashFactor>
             => rule_key("hash_balance_factor");

@@ -10,6 +10,7 @@ use crate::hints::udp_keys::restrictions;
 
 /// The keys that take effect in a UDP rule. `.*` includes all nested keys.
 const SUPPORTED: &str = "
+groups.*
 name listen keep_port forwarding preserve_client_ip protocol udp.* balance upstream backup_policy outlier.* panic_threshold slow_start connect_attempts
 dns_refresh dns_expire_after idle_timeout bandwidth_limit.* access.* health_check.* proxy_protocol proxy_protocol.send
 backends backends.address backends.srv backends.name backends.weight backends.backup backends.max_connections

@@ -30,6 +30,9 @@ rate_limit.status rate_limit.headers rate_limit.charge.*
 rate_limit.overrides.* rate_limit.overrides_file rate_limit.plan rate_limit.plans.*
 ";
 
+/// The keys of an upstream that other rules may use, so the error is at the `upstream` of the rule.
+const REJECTED_AT_THE_RULE: &str = " groups.* ";
+
 fn kernel_rule(listen: &str, backends: &str, extra: &str) -> String {
     format!(
         "rules:\n  - {{ listen: {listen}, forwarding: kernel, backends: [{backends}], {extra} }}\n"
@@ -44,7 +47,10 @@ fn with_setting(setting: &str) -> String {
 fn every_key_is_supported_or_explained() {
     let http_keys = Rule::KEYS.iter().filter(|key| key.http_only);
     let http_keys: String = http_keys.map(|key| format!(" {}.*", key.name)).collect();
-    let keys = undecided_keys(&[SUPPORTED, DEPENDENT, &http_keys].concat(), &restrictions().list);
+    let keys = undecided_keys(
+        &[SUPPORTED, DEPENDENT, REJECTED_AT_THE_RULE, &http_keys].concat(),
+        &restrictions().list,
+    );
     assert!(keys.is_empty(), "add {keys:?} to SUPPORTED or to `kernel_keys.rs`");
 }
 

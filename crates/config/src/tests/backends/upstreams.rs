@@ -140,7 +140,8 @@ fn every_kind_of_rule_can_use_an_upstream_with_groups() {
     ] {
         let text = config(&with_shop(GROUPS), keys);
         let loaded = load_valid(&text);
-        assert_eq!(loaded.warnings, [], "{keys}");
+        // For UDP, each group's upstream is asked to state its health check.
+        assert_eq!(loaded.warnings.len(), if keys.contains("udp") { 2 } else { 0 }, "{keys}");
         let (name, groups) = loaded.plan.rules[0].upstream_groups().next().unwrap();
         let groups = Vec::from_iter(groups.iter().map(|group| (&*group.pool.rule.0, group.weight)));
         assert_eq!((&**name, groups), ("shop", vec![("upstream:app", 9), ("upstream:next", 0)]));
@@ -151,6 +152,8 @@ fn every_kind_of_rule_can_use_an_upstream_with_groups() {
 fn mistakes_with_groups_are_errors() {
     let mirror = "protocol: http, backends: ['d:1'], mirror: { upstream: shop }";
     for (shop, keys, expected) in [
+        ("groups: []", "upstream: shop", "empty"),
+        ("groups: ~", "upstream: shop", "upstreams[0]"),
         ("groups: [{ upstream: appp }]", "upstream: shop", "did you mean `app`?"),
         ("groups: [{ upstream: shop }]", "upstream: shop", "cannot be nested"),
         ("groups: [{ upstream: app }, { upstream: app }]", "upstream: shop", "appears twice"),

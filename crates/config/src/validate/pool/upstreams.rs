@@ -275,6 +275,9 @@ fn check_groups(
             groups.push((*weight, name.as_str().into()));
         }
     }
+    if upstream.groups.as_ref().is_some_and(Vec::is_empty) {
+        diagnostics.error(&format!("{path}.groups"), "the list is empty", "add at least one item");
+    }
     let is_complete = upstream.groups.as_ref().is_some_and(|all| all.len() == groups.len());
     if is_complete && !groups.is_empty() && groups.iter().all(|(weight, _)| *weight == 0) {
         let message = "every weight is 0, so no group receives traffic";
