@@ -407,6 +407,10 @@ paths:
         - {$ref: '#/components/parameters/since'}
         - {$ref: '#/components/parameters/after'}
         - {$ref: '#/components/parameters/kind'}
+        - {$ref: '#/components/parameters/until'}
+        - {$ref: '#/components/parameters/author'}
+        - {$ref: '#/components/parameters/changes'}
+        - {$ref: '#/components/parameters/maxChanges'}
         - {$ref: '#/components/parameters/lastEventId'}
       responses:
         '200':
@@ -427,6 +431,10 @@ paths:
         - {$ref: '#/components/parameters/since'}
         - {$ref: '#/components/parameters/after'}
         - {$ref: '#/components/parameters/kind'}
+        - {$ref: '#/components/parameters/until'}
+        - {$ref: '#/components/parameters/author'}
+        - {$ref: '#/components/parameters/changes'}
+        - {$ref: '#/components/parameters/maxChanges'}
         - name: wait
           in: query
           description: How long to wait for the first event, up to `30s`.
@@ -451,6 +459,10 @@ paths:
         - {$ref: '#/components/parameters/since'}
         - {$ref: '#/components/parameters/after'}
         - {$ref: '#/components/parameters/kind'}
+        - {$ref: '#/components/parameters/until'}
+        - {$ref: '#/components/parameters/author'}
+        - {$ref: '#/components/parameters/changes'}
+        - {$ref: '#/components/parameters/maxChanges'}
         - {$ref: '#/components/parameters/lastEventId'}
       responses:
         '200':
@@ -1728,7 +1740,7 @@ components:
     since:
       name: since
       in: query
-      description: How far back to look, such as `10m`. Events default to `1h`.
+      description: How far back to look, such as `10m`. Events default to `1h`, and also accept a date or a time in UTC.
       schema: {type: string}
     after:
       name: after
@@ -1740,6 +1752,26 @@ components:
       in: query
       description: Comma-separated event kinds.
       schema: {type: string}
+    until:
+      name: until
+      in: query
+      description: Only events before this time, which is written like `since`.
+      schema: {type: string}
+    author:
+      name: author
+      in: query
+      description: Only the changes made with the token of this name, or from this client address.
+      schema: {type: string}
+    changes:
+      name: changes
+      in: query
+      description: Only changes.
+      schema: {type: boolean, default: false}
+    maxChanges:
+      name: max_changes
+      in: query
+      description: Omit all but this many of the latest changes. Other events are not affected.
+      schema: {type: integer, minimum: 0, maximum: 4096}
     store:
       name: store
       in: query

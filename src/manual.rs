@@ -75,6 +75,7 @@ pub(crate) const PAGES: &[ManualPage] = pages![
     "reference/floating-ips",
     "reference/glossary",
     "reference/health-checks",
+    "reference/history",
     "reference/http",
     "reference/http3",
     "reference/metered-cost",
