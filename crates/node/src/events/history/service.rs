@@ -114,12 +114,12 @@ impl HistoryService {
 
     /// Sends `records` to the peers, so that they persist if this node is lost right away.
     async fn push(&self, records: Vec<Record>) {
-        let mut records = records.iter().map(Record::line).peekable();
+        let mut records = records.into_iter().peekable();
         while records.peek().is_some() {
             let (mut lines, mut size) = (Vec::new(), 0);
-            while let Some(line) = records.next_if(|line| size + line.len() <= PUSH_BYTES) {
-                size += line.len();
-                lines.push(line.to_owned());
+            while let Some(next) = records.next_if(|next| size + next.line().len() <= PUSH_BYTES) {
+                size += next.line().len();
+                lines.push(next.line().to_owned());
             }
             let mut select = |peers: &mut Vec<&MemberView>| peers.truncate(PUSHED_PEERS);
             let query = PeerQuery::NewChanges(lines);

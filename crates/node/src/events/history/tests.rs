@@ -69,7 +69,7 @@ fn expired_records_do_not_return_from_a_peer() {
 fn nodes_converge_on_the_same_records_in_any_order() {
     for seed in 0..30 {
         let mut rng = StdRng::seed_from_u64(seed);
-        let (capacity, max_age) = (rng.random_range(20..400), 1 << rng.random_range(8..35));
+        let (capacity, max_age) = (rng.random_range(20..400), 1_u64 << rng.random_range(8..35_u32));
         let mut nodes = [(); 3].map(|()| RecordSet::new(capacity));
         let mut all = RecordSet::new(capacity);
         for _ in 0..300 {

@@ -104,6 +104,7 @@ fn automatic_bans_do_not_displace_a_change() {
     let mut nodes = Nodes::new();
     nodes.emit(0, Some("ci"), ClientBanned, "manual");
     (0..=MAX_STORED_EVENTS).for_each(|_| nodes.emit(0, None, ClientBanned, "automatic"));
+    let _clock = FixedClock::at(nodes.now_ms);
     assert_eq!(nodes.history.read(|records| records.iter().count()), 1);
     assert_eq!(nodes.subjects(&[0], &EventQuery::default())[0], "manual");
 }
