@@ -1,6 +1,7 @@
 //! Relates API keys to rate limits: the usage of listed users, and the plan of one user.
 
 use std::collections::HashMap;
+use std::collections::hash_map::Entry;
 
 use tidegate_admin::api::credentials::{ApiKey, ApiKeyList};
 use tidegate_admin::api::key_usage::BucketUsage;
@@ -64,11 +65,13 @@ impl LimitKeys {
                         ApiKeySource::File(file) => (Some(&file.path), None, claim, value),
                         ApiKeySource::Store(store) => (None, Some(store), claim, value),
                     };
-                    if !searches.contains_key(&search) {
-                        let keys = credentials.find_keys(source, claim, value).await;
-                        searches.insert(search, keys);
-                    }
-                    for key in &searches[&search] {
+                    let keys = match searches.entry(search) {
+                        Entry::Occupied(entry) => entry.into_mut(),
+                        Entry::Vacant(entry) => {
+                            entry.insert(credentials.find_keys(source, claim, value).await)
+                        }
+                    };
+                    for key in &*keys {
                         mark_plan(rows, limit, key.get(plan_claim));
                     }
                 }

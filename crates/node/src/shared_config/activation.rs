@@ -132,6 +132,9 @@ impl Replicator {
             history.complete(previous);
         }
         let has_skipped = history.parent() != previous.as_ref().map(History::head);
+        // A new node may not have copied the bundle that now stops being a recent one.
+        let aged = history.older().first();
+        let lacks_bundle = aged.is_some_and(|aged| !self.shared.store.has_payload(&aged.digest));
         let (stored, bytes, head) = (history.clone(), payload.clone(), history.head().clone());
         let result = self.write_store(move |store| store.save(&stored, &bytes)).await;
         *self.shared.store_error.lock() = result.clone().err();
@@ -139,7 +142,7 @@ impl Replicator {
         self.shared.needs_cleanup.store(true, Relaxed);
         *self.shared.committed_payload.lock() = payload;
         let discarded = self.shared.replica.lock().adopt(history);
-        self.shared.may_lack_revisions.fetch_or(has_skipped, Relaxed);
+        self.shared.may_lack_revisions.fetch_or(has_skipped || lacks_bundle, Relaxed);
         self.shared.committed.notify_one();
         tracing::info!(target: LOG_TARGET, revision = head.number, id = %head.id, "revision stored");
         for loser in discarded {

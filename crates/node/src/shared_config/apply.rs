@@ -197,7 +197,10 @@ impl Replicator {
             None => {
                 report.outcome = ApplyOutcome::Applied;
                 report.revision = Some(revision.number);
-                let text = format!("{} applied {revision}: {}", self.node.name, revision.summary);
+                let message = revision.author.as_ref().and_then(|author| author.message.as_ref());
+                let message = message.map(|text| format!("\"{text}\" ")).unwrap_or_default();
+                let (name, summary) = (&self.node.name, &revision.summary);
+                let text = format!("{name} applied {revision}: {message}{summary}");
                 self.node.events.tell(EventKind::ConfigApplied, &revision, text);
                 Box::pin(self.obsolete_overrides.end_obsolete_overrides()).await;
             }

@@ -32,6 +32,7 @@ fn new_node_copies_200_revisions_and_a_backup_has_their_records() {
         .expect(true, &["10.0.0.254:81", "10.0.0.254:82", "request_headers"]);
     let diff = diff + &lb2.run("config diff 201 2 --json").expect(true, &["10.0.0.254:81"]);
     assert!(!diff.contains("hunter2") && !diff.contains("literal-4712"), "{diff}");
+    lb2.wait_for_output("events", "\"Go green?\" web changed");
     lb2.run("config diff 2 3").expect(true, &["have the same settings"]);
     lb2.run("config diff 1 2").expect(false, &["there is no revision 1"]);
 
