@@ -92,6 +92,6 @@ impl RequestLayout {
     /// A rule and the owners of its routes. Returns `None` if stored data does not list them all.
     fn rule(&self, index: usize) -> Option<(&RuleLayout, &[RuleName])> {
         let (rule, owners) = (&self.rules[index], self.owners.get(index)?);
-        (owners.len() == rule.routes.len()).then_some((rule, owners))
+        (owners.len() == rule.routes.len()).then_some((rule, &owners[..]))
     }
 }

@@ -136,10 +136,6 @@ impl<'a> SplitRoute<'a> {
         split_name(&self.name, self.route).0
     }
 
-    pub(crate) fn route_name(&self) -> &str {
-        split_name(&self.name, self.route).1
-    }
-
     /// The name of each group in commands: its upstream, or else its position.
     pub(crate) fn group_names(&self) -> Vec<String> {
         let mut names = Vec::new();
