@@ -205,8 +205,12 @@ fn deploy_and_support_tokens_run_their_commands_on_another_node() {
             run(role, command).expect(false, &["requires the role `admin`"]);
         }
     }
-    run("support", "limits reset rule").expect(false, &["many clients share", "role `admin`"]);
-    lb2.run("limits reset rule").expect(true, &[]);
+    // The key `rule` names the quota of all clients, and a user with that name.
+    assert_eq!(lb1.host().run_inside(|| status(web(), &acme)), 200);
+    let shared = "limits reset rule --rule web#2";
+    run("support", shared).expect(false, &["many clients share", "role `admin`"]);
+    assert!(!run("support", "limits reset rule").text.contains("web#2"));
+    lb2.run(shared).expect(true, &["web#2"]);
     for (user, row) in
         [("acme", "(plan pro),"), ("ops", "exempt (plan staff),"), ("other", " 1 per ")]
     {

@@ -6,7 +6,6 @@
 use serde::{Deserialize, Serialize};
 
 use super::commands::CommandError;
-use super::credentials::TokenRole;
 use crate::api_types::MissingNode;
 
 /// Maximum length of a key in bytes.
@@ -30,13 +29,6 @@ pub enum KeyScope {
     Any,
     /// No bucket that a whole rule, country or autonomous system shares.
     OneClient,
-}
-
-impl KeyScope {
-    /// The buckets that a token with `role` may reset.
-    pub(crate) fn of_reset(role: &TokenRole) -> KeyScope {
-        if *role == TokenRole::Admin { KeyScope::Any } else { KeyScope::OneClient }
-    }
 }
 
 /// The body of a request. It does not implement `Debug`, so that it cannot be logged.

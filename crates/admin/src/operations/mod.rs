@@ -23,7 +23,7 @@ use crate::api::connections::{ConnectionFilter, ConnectionOperation, ConnectionQ
 use crate::api::credentials::{
     self, ApiKeyList, ApiKeyQuery, ApiKeyRequest, ImportKeysRequest, Issuance, NewApiKey, NewToken,
     Page, RemoveUserRequest, RevokeKeysRequest, RevokeTokenRequest, SetKeysRequest, StoreChange,
-    StoreReceipt, TokenList, TokenRequest,
+    StoreReceipt, TokenList, TokenRequest, TokenRole,
 };
 use crate::api::drain_status::DrainStatus;
 use crate::api::event_query::EventQuery;
@@ -91,7 +91,7 @@ operations! {
     /// Restore the full quota of a rate limit key on all nodes
     ResetLimitKey((KeyRequest, KeyScope)) -> KeyUsage: Change "/api/v1/limits/reset"
         { body: Some("KeyRequest"), max_bytes: key_usage::MAX_BODY_BYTES }
-        |input| Ok((KeyRequest::from_body(input.body)?, KeyScope::of_reset(input.role)));
+        |input| Ok((KeyRequest::from_body(input.body)?, reset_scope(input.role)));
 
     /// List the API keys of a store
     GetApiKeys(ApiKeyQuery) -> ApiKeyList: Read "/api/v1/api-keys" {}
@@ -384,6 +384,11 @@ impl CommandKind {
             CommandKind::DeleteCertificate => DeleteCertificate::PATH,
         }
     }
+}
+
+/// The buckets that a token with `role` may reset.
+fn reset_scope(role: &TokenRole) -> KeyScope {
+    if *role == TokenRole::Admin { KeyScope::Any } else { KeyScope::OneClient }
 }
 
 fn scoped<T>(input: &Input<'_>, request: T) -> Result<Scoped<T>, CommandError> {
