@@ -29,15 +29,17 @@ enum Denial {
     SignOut,
 }
 
-/// Each denial, and the statuses that reject a request. `None` is a closed connection, and 503 comes
-/// from a store that is still catching up.
-const DENIALS: [(Denial, &[Option<u16>]); 5] = [
-    (Denial::Ban, &[Some(403), None]),
-    (Denial::FileKey, &[Some(401)]),
-    (Denial::StoredKey, &[Some(401)]),
-    (Denial::AdminToken, &[Some(401), Some(503), None]),
-    (Denial::SignOut, &[Some(401)]),
-];
+impl Denial {
+    /// The statuses that reject a request. `None` is a closed connection, and 503 comes from a store
+    /// that is still catching up.
+    fn rejections(self) -> &'static [Option<u16>] {
+        match self {
+            Denial::Ban => &[Some(403), None],
+            Denial::FileKey | Denial::StoredKey | Denial::SignOut => &[Some(401)],
+            Denial::AdminToken => &[Some(401), Some(503), None],
+        }
+    }
+}
 
 /// The way in which a process could miss a denial.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -53,12 +55,16 @@ enum Scenario {
 #[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
 fn first_request_is_rejected_after_a_join_a_restart_a_slow_peer_and_an_upgrade() {
     let Some(_permit) = acquire_permit(&[]) else { return };
+    use Denial::{AdminToken, Ban, FileKey, SignOut, StoredKey};
     use Scenario::{Join, Restart, SlowPeer, StandaloneUpgrade, Upgrade};
     let mut failures = Vec::new();
     for scenario in [Join, Restart, SlowPeer, Upgrade, StandaloneUpgrade] {
-        for ((denial, rejections), status) in DENIALS.iter().zip(first_statuses(scenario)) {
-            if !rejections.contains(&status) {
-                failures.push(format!("{scenario:?}, {denial:?}: {status:?}"));
+        // A rule with a store delays the listeners, which would hide a missing fetch of other state.
+        for denials in [&[Ban, FileKey, SignOut][..], &[StoredKey, AdminToken]] {
+            for (denial, status) in denials.iter().zip(first_statuses(scenario, denials)) {
+                if !denial.rejections().contains(&status) {
+                    failures.push(format!("{scenario:?}, {denial:?}: {status:?}"));
+                }
             }
         }
     }
@@ -70,7 +76,7 @@ fn first_request_is_rejected_after_a_join_a_restart_a_slow_peer_and_an_upgrade()
 fn sign_out_in_an_old_process_reaches_all_processes_and_the_disk() {
     let Some(_permit) = acquire_permit(&[]) else { return };
     for size in [1, 2] {
-        let mut site = Site::start(size);
+        let mut site = Site::start(size, false);
         site.start_peer();
         let client = site.add_client(Denial::SignOut, 2);
         let [mut oldest, mut old] = [(); 2].map(|()| site.upgrade_behind(0, &[&client]).remove(0));
@@ -89,10 +95,12 @@ fn sign_out_in_an_old_process_reaches_all_processes_and_the_disk() {
 
 /// Returns the status of each denied client's first request to the process that may have missed
 /// the denial.
-fn first_statuses(scenario: Scenario) -> Vec<Option<u16>> {
-    let mut site = Site::start(if scenario == Scenario::StandaloneUpgrade { 1 } else { 2 });
-    let clients = DENIALS.map(|(denial, _)| site.add_client(denial, 2));
-    let others = DENIALS.map(|(denial, _)| site.add_client(denial, 3));
+fn first_statuses(scenario: Scenario, denials: &[Denial]) -> Vec<Option<u16>> {
+    let size = if scenario == Scenario::StandaloneUpgrade { 1 } else { 2 };
+    let mut site = Site::start(size, denials.contains(&Denial::StoredKey));
+    let [clients, others] = [2, 3].map(|number| {
+        Vec::from_iter(denials.iter().map(|denial| site.add_client(*denial, number)))
+    });
     let tested = site.nodes.len() - 1;
     if scenario != Scenario::Join {
         site.start_peer();
@@ -100,7 +108,7 @@ fn first_statuses(scenario: Scenario) -> Vec<Option<u16>> {
     }
     let statuses = match scenario {
         Scenario::Upgrade | Scenario::StandaloneUpgrade => {
-            let connections = site.upgrade_behind(tested, &clients.each_ref());
+            let connections = site.upgrade_behind(tested, &Vec::from_iter(&clients));
             let deny_and_request = |(client, mut connection): (&Client, Connection)| {
                 site.deny(tested, client);
                 connection.request(client)
@@ -124,7 +132,7 @@ fn first_statuses(scenario: Scenario) -> Vec<Option<u16>> {
 /// One node, or a cluster of two. Each node has a rule for each kind of client.
 struct Site {
     nodes: Vec<UpgradableNode>,
-    /// The listeners of each node, in the order of [`DENIALS`].
+    /// The listeners of each node, in the order of [`Denial`].
     addresses: Vec<[SocketAddr; 5]>,
     _provider: Provider,
 }
@@ -141,7 +149,7 @@ struct Connection(BufReader<TcpStream>);
 
 impl Site {
     /// Configures all nodes, and starts the first.
-    fn start(size: usize) -> Site {
+    fn start(size: usize, has_store: bool) -> Site {
         let (provider, seed) = (Provider::start(), free_loopback_addr());
         let (mut nodes, mut addresses) = (Vec::<UpgradableNode>::new(), Vec::new());
         for name in ["n1", "n2"].into_iter().take(size) {
@@ -155,6 +163,9 @@ impl Site {
                 (store, "auth: { api_keys: { store: customers } }".to_owned()),
                 (oidc, format!("auth: {{ oidc: {{ {client}, allow: all }} }}")),
             ] {
+                if listen == store && !has_store {
+                    continue;
+                }
                 config += &format!(
                     "- {{ listen: '{listen}', protocol: http, http: {{ keep_alive: 1h }}, \
                      routes: [{{ respond: 200 }}], {auth} }}\n"
