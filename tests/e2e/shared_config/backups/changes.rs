@@ -78,7 +78,7 @@ fn standalone_node_keeps_its_changes_through_a_full_disk_an_upgrade_and_a_crash(
     node.start();
     node.wait_for(|status| status["ready"] == true);
     node.edit_config("254:81", "254:82");
-    node.wait_for_output("events --changes", "reloaded its configuration: web");
+    node.wait_for_output("events --changes", "reloaded its configuration: rule web changed");
 
     disk.fill();
     // These records exceed the rest of the file's last page.
