@@ -103,7 +103,7 @@ impl<'a> SplitChange<'a> {
                     continue;
                 }
                 let is_occupied = copies.contains_key(&next.name) || !is_new && !is_fallback;
-                if is_occupied && has_same_configured_shares(next, route, split) {
+                if is_occupied && has_same_configuration(next, route, split) {
                     return Err(conflict(route, split, next, &expected));
                 }
                 warnings.push(format!(
@@ -168,7 +168,7 @@ impl<'a> SplitChange<'a> {
             return None;
         }
         let split = match weights_in(next, route, &original.split) {
-            Some(weights) if has_same_configured_shares(next, route, &original.split) => {
+            Some(weights) if has_same_configuration(next, route, &original.split) => {
                 let weights = weights.into_iter().map(|weight| weight as u16);
                 next.split(&next.group_names().into_iter().zip(weights).collect()).ok()?
             }
@@ -211,8 +211,8 @@ impl<'a> SplitChange<'a> {
     fn moves_groups_to_another_route(&self, old: &SplitRoute<'_>, split: &Split) -> bool {
         let kept_by_old_route = count_common_groups(old, self.new.get(&old.name));
         for (name, new) in &self.new {
-            let keeps_weights = new.fingerprint() == split.fingerprint
-                || has_same_configured_shares(new, old, split);
+            let keeps_weights =
+                new.fingerprint() == split.fingerprint || has_same_configuration(new, old, split);
             if !keeps_weights {
                 continue;
             }
@@ -338,13 +338,10 @@ fn weights_in(new: &SplitRoute<'_>, old: &SplitRoute<'_>, split: &Split) -> Opti
     Some(new.positions_in(old)?.into_iter().map(|position| weights[position]).collect())
 }
 
-/// Whether `new` has the groups of `old`, with the configured shares that `split` was issued for.
-fn has_same_configured_shares(new: &SplitRoute<'_>, old: &SplitRoute<'_>, split: &Split) -> bool {
+/// Whether `new` has the groups of `old`, with the configured weights that `split` was issued for.
+fn has_same_configuration(new: &SplitRoute<'_>, old: &SplitRoute<'_>, split: &Split) -> bool {
     let Some(positions) = old.positions_in(new) else { return false };
-    let weights = Vec::from_iter(positions.into_iter().map(|position| new.groups[position].weight));
-    if old.has_weights {
-        return has_same_shares(&weights, &old.weights(None));
-    }
+    let weights = positions.into_iter().map(|position| new.groups[position].weight);
     let names = old.groups.iter().map(|group| group.upstream);
     fingerprint(names.zip(weights).collect()) == split.fingerprint
 }
