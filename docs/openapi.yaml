@@ -2051,7 +2051,7 @@ components:
       properties:
         created: {type: "string", format: "date-time", description: "The creation time."}
         name: {type: "string", description: "The token's name."}
-        role: {type: "string", description: "`read`, `api-keys` or `admin`. Later versions may add roles."}
+        role: {type: "string", description: "`read`, `deploy`, `support`, `api-keys` or `admin`. Later versions may add roles."}
         store: {type: ["string", "null"], description: "The store whose keys the role `api-keys` manages."}
 
     ApiKey:
@@ -2132,6 +2132,7 @@ components:
         ejection: {$ref: "#/components/schemas/Ejection", description: "Set while this node has ejected the backend. An open circuit appears in `circuit` instead."}
         errors: {type: "integer", description: "Requests with a 5xx status (except `respond: 503`), an equivalent gRPC status or a truncated response."}
         grpc_statuses: {type: "object", additionalProperties: {type: "integer"}, description: "gRPC calls by status name; omitted if there are none."}
+        idle: {type: "boolean", description: "Whether only groups with weight 0 use its pool. Its failure is then no problem."}
         label: {type: "string", description: "The backend's `name` in the configuration."}
         last_check: {type: "string", description: "Description of the last health check result; empty before the first check."}
         latency_ms: {$ref: "#/components/schemas/Latency", description: "Latency percentiles."}
@@ -2252,10 +2253,11 @@ components:
 
     BucketUsage:
       type: "object"
-      required: ["by", "exempt", "key", "limit", "metered", "node", "overridden", "plan", "quota", "rate_text", "remaining", "reset_s", "used"]
+      required: ["by", "current", "exempt", "key", "limit", "metered", "node", "overridden", "plan", "quota", "rate_text", "remaining", "reset_s", "used"]
       description: "The usage of a key in one limit."
       properties:
         by: {type: "string", description: "What the bucket counts, such as `address` or a header's name."}
+        current: {type: "boolean", description: "Whether the user's API keys select this quota, in a limit that has plans."}
         exempt: {type: "boolean", description: "Whether the key is neither limited nor counted."}
         key: {type: "string", description: "The key, masked if it may be a credential."}
         limit: {type: "string", description: "The limit's name."}
@@ -2398,6 +2400,17 @@ components:
         config: {type: "object", additionalProperties: true, description: "The configuration, with its defaults and without secrets."}
         digest: {type: "string", description: "The digest of the entire configuration, as in `GET /api/v1/status`."}
         origins: {type: "object", additionalProperties: {type: "string"}, description: "The source of each non-default value, by path, such as `rules[0].listen`."}
+
+    ConfigDiff:
+      type: "object"
+      required: ["changes", "files", "from", "sites", "to"]
+      description: "`GET /api/v1/config/diff`. Secrets are masked."
+      properties:
+        changes: {type: "array", items: {$ref: "#/components/schemas/Difference"}, description: "The settings that differ."}
+        files: {type: "array", items: {$ref: "#/components/schemas/FileDifference"}, description: "The referenced files that differ, and the changed configuration files that neither `changes` nor `sites` names."}
+        from: {type: "integer", description: "The revision with the old values."}
+        sites: {type: "array", items: {$ref: "#/components/schemas/SiteChange"}, description: "The sites that are added, changed and removed."}
+        to: {type: "integer", description: "The revision with the new values."}
 
     ConfigHistory:
       type: "object"
@@ -2544,10 +2557,12 @@ components:
 
     Event:
       type: "object"
-      required: ["id", "kind", "node", "seen_by", "subject", "text", "time"]
+      required: ["author", "id", "is_change", "kind", "node", "seen_by", "subject", "text", "time"]
       description: "One event."
       properties:
+        author: {anyOf: [{$ref: "#/components/schemas/EventAuthor"}, {type: "null"}], description: "The admin client that caused the event, if any."}
         id: {type: "string", description: "A unique ID."}
+        is_change: {type: "boolean", description: "Whether the event is a change, which the history keeps for a year."}
         kind: {type: "string", description: "The type, such as `node_failed` or `backend_down`. Later versions may add types."}
         node: {type: "string", description: "The node that reported it first."}
         seen_by: {type: "array", items: {type: "string"}, description: "All nodes that have reported it so far, including `node`."}
@@ -2555,14 +2570,23 @@ components:
         text: {type: "string", description: "A human-readable description."}
         time: {type: "string", format: "date-time", description: "The time according to the clock of `node`."}
 
+    EventAuthor:
+      type: "object"
+      required: ["address", "token"]
+      description: "The admin client that made a change."
+      properties:
+        address: {type: "string", description: "The client's IP address."}
+        token: {type: ["string", "null"], description: "The name of the client's token, or null for the node's own admin token."}
+
     Events:
       type: "object"
-      required: ["events", "left_off", "missing", "next"]
+      required: ["events", "left_off", "missing", "more", "next"]
       description: "`GET /api/v1/events`: the events of all nodes."
       properties:
         events: {type: "array", items: {$ref: "#/components/schemas/Event"}, description: "In chronological order."}
         left_off: {type: "integer", description: "The number of events omitted because they expired or did not fit in the response."}
         missing: {type: "array", items: {$ref: "#/components/schemas/MissingNode"}, description: "Members that did not respond. Their events are delivered once they respond again."}
+        more: {type: "boolean", description: "Whether later events did not fit in the response. A request with `next` returns them."}
         next: {type: "string", description: "The cursor to pass as `after` in the next request, to any node."}
 
     ExplainRequest:
@@ -2679,6 +2703,7 @@ components:
         plaintext_until: {type: ["string", "null"], format: "date-time", description: "For a node with keys, the time until which it also accepts plaintext, RFC 3339 UTC."}
         setting_differences: {type: "array", items: {type: "string"}, description: "Describes each node setting that differs on a peer, but probably should not; omitted if there are none."}
         state: {anyOf: [{$ref: "#/components/schemas/StateDirectory"}, {type: "null"}], description: "The state directory; `null`: none is configured."}
+        topics: {type: "object", additionalProperties: {$ref: "#/components/schemas/TopicStatus"}, description: "Whether the node has its cluster's state, for each topic that it fetches at startup."}
 
     ImportKeysRequest:
       type: "object"
@@ -3173,7 +3198,7 @@ components:
 
     Overview:
       type: "object"
-      required: ["acme", "acme_certificates", "backends", "bans", "certificates", "clients", "limits", "node", "nodes", "read_only", "rules", "verdict", "version"]
+      required: ["acme", "acme_certificates", "backends", "bans", "certificates", "clients", "limits", "node", "nodes", "read_only", "rules", "upstreams", "verdict", "version"]
       description: "`GET /api/v1/overview`. Rates cover the last few seconds and are summed over all nodes. The `since` fields are Unix times."
       properties:
         acme: {anyOf: [{$ref: "#/components/schemas/AcmeStatus"}, {type: "null"}], description: "The summary of all ACME names on the queried node; `null` if it has none."}
@@ -3187,12 +3212,13 @@ components:
         nodes: {type: "array", items: {$ref: "#/components/schemas/OverviewNode"}, description: "Nodes of the cluster."}
         read_only: {type: ["string", "null"], description: "Why this client cannot make changes; `null` if it can."}
         rules: {type: "array", items: {$ref: "#/components/schemas/OverviewRule"}, description: "Rules, each followed by its routes."}
+        upstreams: {type: "array", items: {$ref: "#/components/schemas/OverviewUpstream"}, description: "The upstreams with groups, by name."}
         verdict: {$ref: "#/components/schemas/Verdict", description: "The health summary."}
         version: {type: "string", description: "The queried node's version."}
 
     OverviewBackend:
       type: "object"
-      required: ["active", "address", "backup", "check", "errors", "label", "latency_ms", "limit", "name", "p50", "p99", "rate", "rule", "since", "since_s", "state", "statuses", "upstream", "votes", "weight", "why"]
+      required: ["active", "address", "backup", "check", "errors", "idle", "label", "latency_ms", "limit", "name", "p50", "p99", "rate", "rule", "since", "since_s", "state", "statuses", "upstream", "votes", "weight", "why"]
       description: "A backend of a rule or a route."
       properties:
         active: {type: "integer", description: "Active connections or HTTP requests from all nodes."}
@@ -3200,6 +3226,7 @@ components:
         backup: {type: "boolean", description: "Whether it is used only when no primary backend is available."}
         check: {type: "string", description: "Description of the last health check result."}
         errors: {type: ["number", "null"], description: "Failed requests and failed connection attempts per second."}
+        idle: {type: "boolean", description: "Whether only groups with weight 0 use its pool. Its failure is then no problem."}
         label: {type: ["string", "null"], description: "The backend's `name` in the configuration."}
         latency_ms: {type: ["number", "null"], description: "Duration of the last successful check, in milliseconds."}
         limit: {type: ["integer", "null"], description: "The concurrency limit on the queried node."}
@@ -3231,6 +3258,19 @@ components:
         nodes: {type: "array", items: {type: "string"}, description: "The nodes that use it."}
         serial: {type: "string", description: "The serial number in hexadecimal; empty for a revocation list."}
         trouble: {type: ["string", "null"], description: "A warning about its validity period, for example that its renewal is overdue."}
+
+    OverviewGroup:
+      type: "object"
+      required: ["backends_total", "backends_up", "errors", "rate", "share", "upstream", "weight"]
+      description: "One group of an upstream. Its traffic includes that of the routes that name it directly."
+      properties:
+        backends_total: {type: "integer", description: "All backends."}
+        backends_up: {type: "integer", description: "Backends that are up."}
+        errors: {type: "number", description: "Failed requests and failed connection attempts per second on all nodes."}
+        rate: {type: "number", description: "HTTP requests and TCP connections per second on all nodes, including retries."}
+        share: {type: "number", description: "The group's fraction of the total weight."}
+        upstream: {type: "string", description: "The upstream that lists the group's backends."}
+        weight: {type: "integer", description: "The weight in effect on the queried node."}
 
     OverviewLimit:
       type: "object"
@@ -3304,6 +3344,14 @@ components:
         up: {type: "number", description: "Bytes per second from clients."}
         upstreams: {type: "array", items: {type: "string"}, description: "The upstreams that the route uses, or that the rule and all its routes use."}
         waiting: {type: "integer", description: "Connections or requests in backend and route queues."}
+
+    OverviewUpstream:
+      type: "object"
+      required: ["groups", "name"]
+      description: "An upstream with groups."
+      properties:
+        groups: {type: "array", items: {$ref: "#/components/schemas/OverviewGroup"}, description: "Its groups, by name."}
+        name: {type: "string", description: "The name of the upstream."}
 
     Peer:
       type: "object"
@@ -3439,18 +3487,21 @@ components:
 
     RevisionInfo:
       type: "object"
-      required: ["created_at", "digest", "id", "majority", "node", "parent_id", "restores", "revision", "summary"]
+      required: ["client", "created_at", "digest", "id", "majority", "message", "node", "parent_id", "restores", "revision", "summary", "token"]
       description: "One committed revision."
       properties:
+        client: {type: ["string", "null"], description: "The author's IP address."}
         created_at: {type: "string", description: "When it was applied, RFC 3339 UTC."}
         digest: {type: "string", description: "A keyed hash of its bundle. Revisions with equal bundles have equal digests."}
         id: {type: "string", description: "The revision ID, in hexadecimal."}
         majority: {type: "boolean", description: "Whether that node reached a majority of the known members."}
+        message: {type: ["string", "null"], description: "The author's description of the change."}
         node: {type: "string", description: "The node that received the command."}
         parent_id: {type: ["string", "null"], description: "The ID of the revision that it replaced."}
         restores: {type: ["integer", "null"], description: "For a rollback, the restored revision."}
         revision: {type: "integer", description: "The revision number."}
         summary: {type: "string", description: "The rules that it added, changed and removed."}
+        token: {type: ["string", "null"], description: "The name of the author's token, if that token is from the credential store."}
 
     RevokeKeysRequest:
       type: "object"
@@ -3490,7 +3541,7 @@ components:
       description: "One rule. Only HTTP rules have `http2`, `routes` and the request fields."
       properties:
         active: {type: "integer", description: "Open client connections."}
-        backends_total: {type: "integer", description: "All backends."}
+        backends_total: {type: "integer", description: "All backends. Both counts leave out the pools that only groups with weight 0 use."}
         backends_up: {type: "integer", description: "Available backends, and the standbys of their pools."}
         balance: {type: "string", description: "Balancing policy, as in the configuration."}
         bytes_down: {type: "integer", description: "Bytes to clients."}
@@ -3511,6 +3562,7 @@ components:
         routes: {type: "array", items: {$ref: "#/components/schemas/Route"}, description: "Requests by route, in configuration order. The unnamed route is the rule's own backends, and `#none` counts requests for which no route was selected."}
         statuses: {type: "object", additionalProperties: {type: "integer"}, description: "Requests by status class, such as `2xx`."}
         udp: {type: "boolean", description: "Whether this is a UDP rule. Its connections are flows."}
+        upstream_groups: {type: "object", additionalProperties: {type: "object", additionalProperties: {type: "integer"}}, description: "For each upstream with groups that the rule uses, the weight of each upstream that it lists."}
         upstreams: {type: "array", items: {type: "string"}, description: "The upstreams that the rule and its routes use."}
 
     RuleChange:
@@ -3619,15 +3671,23 @@ components:
         share: {type: "number", description: "The group's fraction of the route's total weight."}
         weight: {type: "integer", description: "The weight in effect."}
 
+    SplitProgress:
+      type: "object"
+      required: ["complete", "remaining"]
+      description: "Whether a condition that `tidegate split --wait` waits for is met in the whole cluster."
+      properties:
+        complete: {type: "boolean", description: "True if every node has confirmed the condition."}
+        remaining: {type: "array", items: {type: "string"}, description: "Describes what is missing. Each entry starts with the name of a node."}
+
     SplitRequest:
       type: "object"
       additionalProperties: false
       required: ["route"]
-      description: "The body of `POST /api/v1/splits`."
+      description: "The body of `POST /api/v1/splits`, and of the operations below that path."
       properties:
-        force: {type: "boolean", description: "Whether to proceed even if no group with a weight has a usable backend."}
+        force: {type: "boolean", description: "Whether to proceed even if working traffic would move to groups in which no backend responds."}
         reset: {type: "boolean", description: "Whether to restore the configured weights."}
-        route: {type: "string", description: "`rule/route`, or a rule that has only one route with groups."}
+        route: {type: "string", description: "An upstream with groups, `rule/route`, or a rule that has only one route with groups."}
         weights: {type: "object", additionalProperties: {type: "integer", maximum: 65535, minimum: 0}, description: "The weight of every group, by upstream name or one-based position."}
 
     Splits:
@@ -3794,6 +3854,7 @@ components:
         rule: {type: ["string", "null"], description: "Select the traffic of this rule"}
         slower_than: {type: ["string", "null"], description: "Select entries that took longer than this, for example 500ms"}
         status: {type: ["string", "null"], description: "Select requests with these status codes or classes, for example `429,5xx`"}
+        user: {type: ["string", "null"], description: "Select the traffic of this user or client certificate, as the access log's `identity` names it"}
 
     TailLookup:
       type: "string"
@@ -3834,8 +3895,13 @@ components:
       description: "The settings of a new admin token."
       properties:
         name: {type: "string", description: "The name that events show, and by which the token is revoked."}
-        role: {type: "string", description: "`read`, `api-keys` or `admin`."}
+        role: {type: "string", description: "`read`, `deploy`, `support`, `api-keys` or `admin`."}
         store: {type: ["string", "null"], description: "The store whose keys the role `api-keys` manages."}
+
+    TopicStatus:
+      type: "string"
+      enum: ["current", "alone", "unknown"]
+      description: "Whether a node has fetched one part of its cluster's state. `current`: The node has fetched the state from its peers. `alone`: No other node was running, so the node uses its own state. `unknown`: Another node may have newer state."
 
     UnbanRequest:
       type: "object"
