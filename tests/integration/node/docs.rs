@@ -43,12 +43,14 @@ async fn docs_list_every_metric_status_field_and_reason() {
          \x20 - {{ name: acme, listen: \"{host}:8004\", backends: [\"{to}\"], tls: {{ acme: {{ domains: [a.test], directory: \"https://{host}:1/dir\", on_demand: {{ ask: \"http://{to}\" }} }} }} }}\n\
          \x20 - {{ name: jwt, listen: \"{host}:8009\", protocol: http, backends: [\"{to}\"], auth: {{ jwt: {{ issuer: \"http://{to}\", audience: api }}, oidc: {{ issuer: \"http://{to}\", client_id: a, allow: all }} }} }}\n\
          \x20 - {{ name: consul, listen: \"{host}:8019\", backends: [{{ consul: web }}] }}\n\
+         \x20 - {{ name: shop, listen: \"{host}:8020\", upstream: shop }}\n\
          \x20 - {{ name: udp, listen: \"{host}:8001\", protocol: udp, backends: [\"{to}\"] }}\n\
          cluster: {{ enabled: true, bind_addr: \"{host}:9090\", cache_addr: \"{host}:9091\", keys_file: \"{}\", state_dir: \"{}\", shared_config: true }}\n\
          discovery: {{ consul: {{ address: \"http://{to}\" }} }}\n\
          tracing: {{ endpoint: \"http://{to}\", sample: 0% }}\n\
          notify: [{{ url: \"http://{to}\", after: 1h }}]\n\
-         upstreams: [{{ name: app, backends: [\"{to}\"] }}]\n\
+         upstreams: [{{ name: app, backends: [\"{to}\"] }}, {{ name: next, backends: [\"{to}\"] }}, \
+         {{ name: shop, groups: [{{ upstream: app }}, {{ upstream: next, weight: 0 }}] }}]\n\
          floating_ips: [{{ address: 198.51.100.1, nodes: [another-node] }}]\n",
         path_of("a.crt"),
         path_of("a.key"),

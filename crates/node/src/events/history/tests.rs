@@ -4,7 +4,7 @@ use std::path::Path;
 
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
-use tidegate_base::common::time::{self, FixedClock};
+use tidegate_base::common::time::{self, fixed::FixedClock};
 
 use super::pull::Pull;
 use super::set::DAY_MS;

@@ -6,7 +6,7 @@ use tidegate_admin::api::event_query::EventTime;
 use tidegate_admin::caller::{self, Caller};
 use tidegate_base::common::events::EventKind::{CachePurged, ClientBanned, NodeStopping};
 use tidegate_base::common::events::{EventKind, EventSink};
-use tidegate_base::common::time::{self, FixedClock};
+use tidegate_base::common::time::{self, fixed::FixedClock};
 
 use super::*;
 use crate::events::{EventRing, History, MAX_STORED_EVENTS, sink};
