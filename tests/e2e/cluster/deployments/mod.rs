@@ -62,7 +62,8 @@ fn deploy_repeatedly(count: usize) {
         assert_eq!(running.each_ref().map(App::requests), served, "version {version}");
         running = next;
         for node in &nodes {
-            assert_eq!(node.api_view("status")["problems"], serde_json::json!([]), "{}", node.name);
+            let status = node.api_view("status");
+            assert!(status["ready"] == true && status["problems"].is_null(), "{status:#}");
         }
         timeline.record(&nodes);
     }
