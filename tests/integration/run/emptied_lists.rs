@@ -41,6 +41,8 @@ rules:
     let node = Node::start(&file, 1024);
     assert!(becomes_true(TIMEOUT, || TcpStream::connect(("127.0.0.1", web)).is_ok()));
     assert!(responds_with("denied"));
+    let saved = dir.path().join("state/lists.json");
+    assert!(becomes_true(TIMEOUT, || saved.exists()));
 
     fs::write(&list, "").unwrap();
     assert!(becomes_true(TIMEOUT, || reports_list("status")));
@@ -55,8 +57,6 @@ rules:
     assert!(!cli("reload").contains("rejected"));
     assert!(responds_with("hook"));
 
-    let saved = dir.path().join("state/lists.json");
-    assert!(becomes_true(TIMEOUT, || saved.exists()));
     drop(node);
     let node = Node::start(&file, 1024);
     assert!(becomes_true(TIMEOUT, || reports_list("status") && is_listening(web)));

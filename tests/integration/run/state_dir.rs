@@ -442,7 +442,7 @@ fn init_keeps_the_state_out_of_the_tree_unless_it_is_already_there_or_in_a_conta
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path();
     fs::create_dir_all(dir.join("used/state")).unwrap();
-    for options in ["--cluster", "--domain example.com"] {
+    for options in ["--cluster --shared-config", "--domain example.com"] {
         for (site, state_variable, expected) in [
             ("new", None, in_home(dir, "new/lb.state")),
             ("used", None, dir.join("used/state")),

@@ -142,7 +142,9 @@ async fn name_keeps_its_certificate_until_acme_issues_one_or_it_is_deleted() {
 async fn client_without_sni_gets_the_fallback_until_one_node_deletes_it_everywhere() {
     let (ca, dir) = (TestCa::new(), tempfile::tempdir().unwrap());
     // A client sends no server name for an address.
-    let old = ca.issue(&["a.test", "192.0.2.1"]);
+    let old = ca.issue_with(&["a.test"], |params| {
+        params.subject_alt_names.push(rcgen::SanType::IpAddress([192, 0, 2, 1].into()));
+    });
     let with_state = |host: Ipv4Addr, rule: String| {
         let rule = rule.replace("strict_sni: true, ", "");
         format!("state_dir: {:?}\n{rule}", dir.path().join(host.to_string()))
