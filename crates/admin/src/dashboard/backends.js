@@ -4,11 +4,27 @@ import * as actions from "./actions.js";
 import { h, message, reconcile, set, table, text, worstFirst } from "./dom.js";
 import { statusColumn } from "./statuses.js";
 import { active, errorsCell, rateText } from "./traffic.js";
-import { ago, ms, natural, number, perSecond, shortList } from "./format.js";
+import { ago, ms, natural, number, percent, perSecond, shortList } from "./format.js";
 
 const MAX_DOTS = 60;
 
-export const backendLevel = (backend) => ({ down: "bad", ejected: "bad", drain: "warn" })[backend.state] ?? "";
+/** The backends of a group with weight 0 are often stopped on purpose. */
+export const backendLevel = (backend) => (backend.idle ? "" : ({ down: "bad", ejected: "bad", drain: "warn" })[backend.state] ?? "");
+
+/** One row for each group of each upstream with groups. */
+export const groupRows = (upstreams = []) => upstreams.flatMap(({ name, groups }) => groups.map((group) => ({ ...group, service: name })));
+
+export const groupLevel = (group) => (group.weight > 0 && group.backends_up === 0 ? "bad" : "");
+
+export const groupColumns = [
+  { name: "Service", title: "The upstream that has groups", cell: text((g) => g.service) },
+  { name: "Group", title: "The upstream that lists the group's backends", cell: text((g) => g.upstream) },
+  { name: "Share", number: true, title: "The group's share of the total weight", cell: text((g) => percent(g.share), (g) => `weight ${g.weight}`) },
+  { name: "Rate", number: true, title: "HTTP requests and TCP connections per second, including retries", cell: text((g) => perSecond(g.rate)) },
+  { name: "Error rate", number: true, title: "The share of 5xx responses, failed requests and failed connection attempts", cell: (td, g) =>
+    set(td, g.rate > 0 ? percent(Math.min(1, g.errors / g.rate)) : "–", undefined, g.errors > 0 ? "number bad" : "number") },
+  { name: "Backends", wide: true, title: "Available backends", cell: text((g) => `${g.backends_up} of ${g.backends_total} up`) },
+];
 
 /** `lb2 down, lb1 up`: nodes that disagree with the cluster's decision come first. */
 function votes(backend) {
@@ -90,7 +106,8 @@ export function drawBackends(parent, backends, expanded, manualPage) {
     const sum = (field) => pool.backends.reduce((total, b) => total + (b[field] ?? 0), 0);
     set(rate, sum("rate") === 0 && sum("active") > 0 ? `${number(sum("active"))} active` : perSecond(sum("rate")));
     const standby = pool.backends.filter((b) => b.state === "standby").length;
-    set(count, `${up} of ${total} up${standby ? `, ${standby} standby` : ""}`, undefined, up === 0 ? "bad" : up + standby < total ? "warn" : "quiet");
+    const level = pool.backends[0].idle ? "quiet" : up === 0 ? "bad" : up + standby < total ? "warn" : "quiet";
+    set(count, `${up} of ${total} up${standby ? `, ${standby} standby` : ""}`, undefined, level);
     reconcile(dots, pool.backends.slice(0, MAX_DOTS), (b) => b.address, () => h("i"), (dot, b) => {
       if (dot.className !== b.state) dot.className = b.state;
     });

@@ -1,7 +1,7 @@
 // The sections of the overview.
 
 import * as actions from "./actions.js";
-import { backendLevel, drawBackends } from "./backends.js";
+import { backendLevel, drawBackends, groupColumns, groupLevel, groupRows } from "./backends.js";
 import { cacheColumns, cachedRules, cacheTotals } from "./cache.js";
 import { acmeColumns, certificateLevel, certificateRows, fileColumns, isAcme, onDemandSummary } from "./certificates.js";
 import { h, reconcile, manual, message, set, setMessage, table, text, worstFirst } from "./dom.js";
@@ -17,6 +17,7 @@ const section = (id) => document.getElementById(id);
 
 const totals = section("rules").appendChild(h("dl", { class: "totals" }));
 const rulesTable = table(section("rules"), "Rules and routes on all nodes", ruleColumns, (r) => `${r.rule}\n${r.route}`);
+const groupsTable = table(section("groups"), "Groups of upstreams on all nodes", groupColumns, (g) => `${g.service}\n${g.upstream}`);
 const cacheSummary = section("cache").appendChild(h("dl", { class: "totals" }));
 const cacheTable = table(section("cache"), "HTTP caches on all nodes", cacheColumns, (r) => r.rule);
 const backendGroups = section("backends").appendChild(h("div", { class: "groups" }));
@@ -111,6 +112,7 @@ const SECTIONS = [
   { id: "rules", name: "Traffic", level: ruleLevel, rows: (state) => state.rules.filter((row) => row.route === null), key: (rule) => rule.rule },
   { id: "overload", name: "Overload", level: shedLevel, rows: shedRows },
   { id: "cache", name: "Cache", rows: (state) => cachedRules(state.rules) },
+  { id: "groups", name: "Groups", level: groupLevel, rows: (state) => groupRows(state.upstreams) },
   // A backend that several rules share counts once.
   { id: "backends", name: "Backends", level: backendLevel, key: (backend) => backend.address },
   { id: "nodes", name: "Nodes", level: nodeLevel },
@@ -157,6 +159,7 @@ export function draw(state, words) {
     cacheTable(rows.map(withSeries));
   });
   const expanded = filtered || section("expand").ariaPressed === "true";
+  show("groups", filter(groupRows(state.upstreams)), (rows) => groupsTable(rows, groupLevel));
   show("backends", filter(state.backends), (rows) => drawBackends(backendGroups, rows, expanded, manual(section("backends"))));
   show("limits", filter(limitRows(state), (limit) => limit.clients.map((client) => client.client)),
     (rows) => limitsTable(worstFirst(firstLimits(rows, filtered), limitLevel), limitLevel));
