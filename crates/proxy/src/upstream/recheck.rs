@@ -6,33 +6,8 @@ use std::time::Instant;
 use tidegate_base::health::CombinedVerdict;
 
 use super::pool::Pool;
+use super::state::{Recheck, RecheckEffect};
 use super::status::{BackendState, PoolStatus};
-
-/// A check whose result a command is waiting for.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Recheck {
-    /// A check that started earlier does not count.
-    pub(super) since: Instant,
-    pub(super) effect: RecheckEffect,
-}
-
-/// The results that change a backend's verdict without waiting for `rise` or `fall`. Those
-/// thresholds protect the traffic that a pool is serving, so they apply only while it serves some.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum RecheckEffect {
-    /// The pool is serving clients.
-    None,
-    /// The pool has clients, but no available backend.
-    Recovery,
-    /// The pool is idle.
-    Any,
-}
-
-impl RecheckEffect {
-    pub(super) fn is_decisive(self, has_passed: bool) -> bool {
-        self == RecheckEffect::Any || (has_passed && self == RecheckEffect::Recovery)
-    }
-}
 
 impl Pool {
     /// Records whether only groups with weight 0 use the pool in the published rules.

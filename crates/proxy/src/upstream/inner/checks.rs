@@ -15,8 +15,7 @@ use crate::upstream::backend::PoolBackend;
 use crate::upstream::health_checks::check::CheckOutcome;
 use crate::upstream::health_checks::checker::CheckedPool;
 use crate::upstream::plan::{BackendProtocol, CheckTls, PoolPlan, ResetPolicy};
-use crate::upstream::recheck::RecheckEffect;
-use crate::upstream::state::{BackendEntry, LatestCheck};
+use crate::upstream::state::{BackendEntry, LatestCheck, RecheckEffect};
 
 impl CheckedPool for PoolInner {
     fn plan(&self) -> &PoolPlan {
