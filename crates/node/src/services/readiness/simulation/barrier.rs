@@ -1,35 +1,12 @@
 //! Runs the startup barrier of each host, and checks the states that it reports.
 
-use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rand::RngExt as _;
 
 use super::host::HOSTS;
 use super::world::{Checked, World};
-use crate::barrier::search::{Absence, DEADLINE, Request, Response, Search};
-use crate::state::TopicState;
-
-pub(super) struct Barrier {
-    pub(super) search: Search,
-    /// The requests in flight, and the times of their responses.
-    requests: Vec<(Instant, Request)>,
-    /// The hosts whose stored revocations this process has, directly or through other hosts.
-    sources: BTreeSet<usize>,
-    /// Whether this process has the revocations of a host whose topic was settled.
-    has_settled_source: bool,
-}
-
-impl Barrier {
-    pub(super) fn new(index: usize, now: Instant) -> Self {
-        Barrier {
-            search: Search::new([("revocations", TopicState::Unknown)], true, now),
-            requests: Vec::new(),
-            sources: BTreeSet::from([index]),
-            has_settled_source: false,
-        }
-    }
-}
+use crate::barrier::search::{Absence, DEADLINE, Request, Response};
 
 impl World {
     /// A topic may settle only with the revocations of a settled host, or of all hosts that have

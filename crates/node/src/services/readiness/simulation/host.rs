@@ -10,7 +10,7 @@ use tidegate_base::common::NodeId;
 use tidegate_cluster::MemberView;
 use tidegate_cluster::replication::RevisionId;
 
-use super::barrier::Barrier;
+use super::barrier_state::Barrier;
 use crate::admission::{Claim, Evidence, LocalNode, OwnerRecord, Ownership, Standing};
 use crate::fixtures::member;
 use crate::services::readiness::key_evidence::{KeyEvidence, KeySource};

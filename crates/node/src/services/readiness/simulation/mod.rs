@@ -1,6 +1,7 @@
 //! Runs the survey, the machine and the admission of peers through random faults, in virtual time.
 
 mod barrier;
+mod barrier_state;
 mod host;
 mod responses;
 mod world;
