@@ -195,18 +195,14 @@ async fn index_page_of_a_protected_application_is_as_public_as_its_directory() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn fallback_page_of_a_protected_application_is_public_but_another_page_is_not() {
-    for (key, page, other_route, status) in [
-        ("path_prefix", "/200.html", "", 200),
-        ("path_prefix", "/app.html", "", 200),
-        ("path_prefix", "/app.html", "{ match: { path: / }, PRIVATE, APP }", 400),
-        ("path_prefix", "/private/app.html", "", 400),
-        ("path_prefix", "/shop.html", "", 400),
-        ("path_prefix", "/shop.html", "{ match: { path: /shop.html }, APP }", 200),
-        ("path", "/app.html", "", 400),
+async fn other_page_of_a_protected_application_is_public_only_with_its_own_route() {
+    for (page, other_route, status) in [
+        ("/app.html", "", 400),
+        ("/200.html", "", 400),
+        ("/200.html", "{ match: { path: /200.html }, APP }", 200),
     ] {
         let site = Site::start(&format!(
-            "APP, routes: [{{ match: {{ {key}: /shop }}, rewrite: {page}, PRIVATE, APP }}, {other_route}]"
+            "APP, routes: [{{ match: {{ path_prefix: /shop }}, rewrite: {page}, PRIVATE, APP }}, {other_route}]"
         ))
         .await;
         site.assert_statuses(2, &[(&format!("GET {page}"), status), ("GET /shop", 403)]).await;

@@ -10,19 +10,6 @@ use super::blocked_paths::block_conditions;
 use crate::http::rule::matches::path_pattern;
 use crate::plan::http_plan::{HttpPlan, PathMatch, RouteMatch, RoutePlan};
 
-/// The other names that frameworks and static hosts give to the shell of a single-page application. The
-/// shape of a route cannot tell: `/report` with `rewrite: /report.html` protects that page.
-const FALLBACK_PAGES: [&str; 8] = [
-    "200.html",
-    "404.html",
-    "app.html",
-    "spa.html",
-    "fallback.html",
-    "index.csr.html",
-    "__spa-fallback.html",
-    "_shell.html",
-];
-
 /// The directory of the index page `path`, without its trailing slash. Returns `None` if `path` is no
 /// index page, or if a route or a `block` entry for a host of `plan` withholds the directory but not the
 /// page. `peers` has the indexes of the other `routes` of the `rule` that share a backend with `plan`.
@@ -33,13 +20,7 @@ pub(super) fn unprotected_directory<'p>(
     routes: &[&mut Route],
     peers: &BTreeSet<usize>,
 ) -> Option<&'p str> {
-    let (name, file) = path.rsplit_once('/')?;
-    // A fallback serves a whole tree of paths, whereas an exact path is another name for its page.
-    let is_tree = plan.matches.paths.iter().any(|path| !matches!(path, PathMatch::Exact(_)));
-    let is_fallback = is_tree && FALLBACK_PAGES.contains(&file);
-    if !is_fallback && !matches!(file, "index.html" | "index.htm") {
-        return None;
-    }
+    let name = path.strip_suffix("/index.html").or_else(|| path.strip_suffix("/index.htm"))?;
     let [directory, page] = [format!("{name}/"), path.to_owned()].map(PathPattern::Exact);
     let is_only_for_directory = |path: &PathMatch| {
         path_pattern(path, plan.options.path_matching).is_ok_and(|pattern| {
