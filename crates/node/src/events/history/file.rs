@@ -12,7 +12,7 @@ use tidegate_base::common::whole_file::{self, Access};
 use tidegate_cluster::state::{WatchedFile, set_aside};
 
 use super::record::{MAX_LINE_BYTES, Record};
-use super::set::{MAX_RECORDS, expiry_cutoff};
+use super::set::{DAY_MS, MAX_RECORDS, expiry_cutoff};
 use crate::storage::state_file::create_dir;
 
 const LOG_TARGET: &str = "tidegate::node::history";
@@ -70,6 +70,11 @@ impl HistoryFile {
     pub(super) fn needs_compaction(&self, retained: usize, now_ms: u64) -> bool {
         self.extent.oldest_ms < expiry_cutoff(now_ms)
             || self.extent.records > retained + MAX_SURPLUS_LINES
+    }
+
+    /// Whether a record expired over two days ago, which takes a jump of the date or a long downtime.
+    pub(super) fn has_overdue_records(&self, now_ms: u64) -> bool {
+        self.extent.oldest_ms < expiry_cutoff(now_ms).saturating_sub(2 * DAY_MS)
     }
 
     /// Adds `records` to an intact file. After a failure, the same records can be added again.

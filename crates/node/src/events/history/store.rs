@@ -4,8 +4,9 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
-use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tidegate_base::common::time;
@@ -13,7 +14,7 @@ use tokio::sync::watch;
 
 use super::file::HistoryFile;
 use super::record::{Key, Record};
-use super::set::{MAX_RECORDS, RecordSet};
+use super::set::{MAX_RECORDS, RecordSet, expiry_cutoff};
 use crate::storage::registry::{HISTORY, Item};
 use crate::storage::state_file::{SaveOutcome, StateSource};
 
@@ -21,6 +22,8 @@ const LOG_TARGET: &str = "tidegate::node::history";
 
 /// A compaction needs room for a second copy, so a nearly full disk can make it fail for long.
 const COMPACTION_RETRY_MS: u64 = 3_600_000;
+/// How long the file keeps its records after the date has jumped forward, because the date may be wrong.
+pub(super) const JUMP_GRACE: Duration = Duration::from_secs(24 * 3600);
 
 /// Whether the records of the file are in memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,6 +37,8 @@ pub(super) enum Loading {
 pub(super) struct Store {
     contents: Mutex<Contents>,
     disk: Mutex<Disk>,
+    /// The latest time by which records have expired from memory.
+    latest_ms: AtomicU64,
     pub(super) loading: watch::Sender<Loading>,
     /// Set once a write is overdue, until a write ends.
     pub(super) is_stalled: AtomicBool,
@@ -50,6 +55,19 @@ struct Disk {
     /// `None` until the file has been loaded.
     file: Option<HistoryFile>,
     next_compaction_ms: u64,
+    jump: DateJump,
+}
+
+/// The time at which the date was found to have jumped forward, if it has.
+#[derive(Default)]
+pub(super) struct DateJump(Option<Instant>);
+
+impl DateJump {
+    /// Returns whether the file must keep its expired records for now.
+    pub(super) fn update(&mut self, has_jumped: bool, now: Instant) -> bool {
+        self.0 = has_jumped.then_some(self.0.unwrap_or(now));
+        self.0.is_some_and(|since| now.duration_since(since) < JUMP_GRACE)
+    }
 }
 
 impl Store {
@@ -58,6 +76,7 @@ impl Store {
         Store {
             contents: Mutex::new(contents),
             disk: Mutex::default(),
+            latest_ms: AtomicU64::new(0),
             loading: watch::Sender::new(if has_file { Loading::Pending } else { Loading::Done }),
             is_stalled: AtomicBool::new(false),
         }
@@ -65,7 +84,7 @@ impl Store {
 
     /// Returns whether any of `new_records` was added.
     pub(super) fn merge(&self, new_records: Vec<Record>) -> bool {
-        let (now_ms, mut has_changed) = (time::unix_ms(), false);
+        let (now_ms, mut has_changed) = (self.now_ms(), false);
         let Contents { records, unsaved } = &mut *self.contents.lock();
         records.expire(now_ms);
         for record in new_records {
@@ -84,7 +103,7 @@ impl Store {
     /// Calls `view` with the records that have not expired.
     pub(super) fn read<T>(&self, view: impl FnOnce(&RecordSet) -> T) -> T {
         let records = &mut self.contents.lock().records;
-        records.expire(time::unix_ms());
+        records.expire(self.now_ms());
         view(records)
     }
 
@@ -93,9 +112,16 @@ impl Store {
         unsaved.iter().filter_map(|key| records.get(*key).cloned()).collect()
     }
 
+    /// The current time, for a caller that expires records by it.
+    fn now_ms(&self) -> u64 {
+        let now_ms = time::unix_ms();
+        self.latest_ms.fetch_max(now_ms, SeqCst);
+        now_ms
+    }
+
     /// Reads the file into a separate set, so that changes and queries continue meanwhile.
     fn load(&self, dir: &Path) -> io::Result<HistoryFile> {
-        let (mut loaded, now_ms) = (RecordSet::new(MAX_RECORDS), time::unix_ms());
+        let (mut loaded, now_ms) = (RecordSet::new(MAX_RECORDS), self.now_ms());
         let file = HistoryFile::load(HISTORY.path(dir), |record| _ = loaded.insert(record, now_ms));
         if file.is_ok() {
             let Contents { records, unsaved } = &mut *self.contents.lock();
@@ -109,7 +135,14 @@ impl Store {
     }
 
     fn save(&self, dir: &Path) -> io::Result<SaveOutcome> {
-        let Disk { file, next_compaction_ms } = &mut *self.disk.lock();
+        let Disk { file, next_compaction_ms, jump } = &mut *self.disk.lock();
+        let now_ms = time::unix_ms();
+        let has_gone_back =
+            expiry_cutoff(now_ms) < expiry_cutoff(self.latest_ms.swap(now_ms, SeqCst));
+        if has_gone_back && file.as_ref().is_some_and(HistoryFile::is_intact) {
+            // Only the file still has the records that expired by the wrong date.
+            *file = None;
+        }
         let file = match file {
             Some(file) => file,
             None => file.insert(self.load(dir)?),
@@ -129,7 +162,10 @@ impl Store {
         self.mark_saved(&written);
 
         let now_ms = time::unix_ms();
-        if now_ms >= *next_compaction_ms && file.needs_compaction(self.read(RecordSet::len), now_ms)
+        let is_date_in_doubt = jump.update(file.has_overdue_records(now_ms), time::now());
+        if !is_date_in_doubt
+            && now_ms >= *next_compaction_ms
+            && file.needs_compaction(self.read(RecordSet::len), now_ms)
         {
             let all = all_records();
             match file.replace(&all) {

@@ -8,6 +8,7 @@ use tidegate_base::common::time::{self, fixed::FixedClock};
 
 use super::pull::Pull;
 use super::set::DAY_MS;
+use super::store::{DateJump, JUMP_GRACE};
 use super::*;
 use crate::storage::registry::HISTORY;
 use crate::storage::state_file::StateSource as _;
@@ -183,8 +184,34 @@ fn expired_records_leave_the_file() {
     let store = open(dir.path());
     records.iter().for_each(|record| save(&store, dir.path(), record));
     drop(clock);
-    let _clock = FixedClock::at(NOW_MS + 100 * DAY_MS);
+    let _clock = FixedClock::at(NOW_MS + 67 * DAY_MS);
     store.write(dir.path()).unwrap();
     let text = fs::read_to_string(HISTORY.path(dir.path())).unwrap();
     assert_eq!(text, format!("tidegate-changes 1\n{}\n", records[1].line()));
+}
+
+#[test]
+fn records_return_after_a_wrong_date() {
+    let (dir, records) = (tempfile::tempdir().unwrap(), [record(NOW_MS, "apply")]);
+    let _clock = FixedClock::at(NOW_MS);
+    let running = open(dir.path());
+    save(&running, dir.path(), &records[0]);
+
+    let wrong_clock = FixedClock::at(NOW_MS + 3650 * DAY_MS);
+    running.write(dir.path()).unwrap();
+    let restarted = open(dir.path());
+    drop(wrong_clock);
+    for store in [running, restarted] {
+        store.write(dir.path()).unwrap();
+        assert_eq!(store.read(contents), records);
+    }
+}
+
+#[test]
+fn date_is_trusted_a_day_after_its_jump() {
+    let (mut jump, start) = (DateJump::default(), time::now());
+    assert!(jump.update(true, start));
+    assert!(!jump.update(true, start + JUMP_GRACE));
+    assert!(!jump.update(false, start + JUMP_GRACE));
+    assert!(jump.update(true, start + JUMP_GRACE));
 }
