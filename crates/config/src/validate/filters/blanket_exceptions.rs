@@ -30,6 +30,7 @@ pub(super) fn check(
     for ((route, key), lifted) in by_setting {
         let record = &barriers.records[route];
         let unnamed = lifted.iter().copied().filter(|lifted| !is_specific(barriers, lifted));
+        let unnamed = unnamed.filter(|lifted| !barriers.lifts_inherited_auth(lifted));
         let unnamed = distinct(barriers, unnamed);
         let id = (rule.to_owned(), record.name.clone(), key);
         let summary = Lifted { count: unnamed.len(), description: describe(barriers, &unnamed) };

@@ -105,6 +105,15 @@ impl Barriers<'_> {
         self.blocks_other_requests(barrier, bypass.winner, bypass.protected)
     }
 
+    /// Whether `exception` lifts an `auth` that the protected route only inherits. Such a route, for
+    /// example a canary, adds no protection.
+    pub(super) fn lifts_inherited_auth(&self, exception: &PublicException) -> bool {
+        let route = self.route_indexes[exception.bypass.protected];
+        exception.barrier.name == AUTH.name
+            && !self.has_key(route, AUTH.key)
+            && !self.has_key(route, CLAIMS.key)
+    }
+
     /// Finds the barriers that routes drop, and the barriers that they lift for every client.
     fn find_losses(
         &self,

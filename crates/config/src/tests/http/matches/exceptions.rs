@@ -179,3 +179,17 @@ fn edit_is_rejected_if_an_existing_exception_would_hide_its_protection() {
         findings(&format!("routes: [{bots}, {{ match: {{ host: a.test }}, APP, {halves} }}]"));
     assert!(warnings.iter().any(|warning| warning.contains("admits everyone")), "{warnings:?}");
 }
+
+#[test]
+fn added_route_that_only_inherits_auth_is_no_further_protection() {
+    let auth = "auth: { forward: 'http://auth.test/' }";
+    let load = |added: &str| {
+        let public = "{ match: { path: /healthz }, APP, auth: { enabled: false } }";
+        let keys = format!("{auth}\nroutes: [{public}, {{ APP }}, {added}]");
+        stored(&http_rule(&keys.replace("APP", "backends: ['b:1']"))).plan
+    };
+    for (setting, is_rejected) in [("name: canary", false), (auth, true)] {
+        let edited = load(&format!("{{ match: {{ query: {{ canary: '1' }} }}, APP, {setting} }}"));
+        assert_eq!(edited.check_exceptions(&load("")).is_err(), is_rejected, "{setting}");
+    }
+}
