@@ -73,8 +73,10 @@ fn parse_time(value: &str) -> Option<u64> {
         return None;
     }
     if value.len() >= 10 && value.bytes().all(|byte| byte.is_ascii_digit()) {
-        // Further digits are fractions of a second.
-        return Some(value[..10].parse::<u64>().ok()? * 1000);
+        // A Unix time has three further digits for each finer unit. Any other number, such as the
+        // compact date 20260101120000, takes effect immediately.
+        let is_unix_time = value.len() % 3 == 1;
+        return Some(if is_unix_time { value[..10].parse::<u64>().ok()? * 1000 } else { 0 });
     }
     let time_ms = expiry::parse(value).filter(|time| *time != expiry::NEVER)?;
     // A database may write the present in its local time, which must not delay a suspension.
@@ -104,6 +106,7 @@ mod tests {
             ("suspended_at", "2026-02-01 14:01:00", false),
             ("suspended_at", "2026-02-01 14:00:00", true),
             ("suspended_at", "1769904000000000", true),
+            ("suspended_at", "20260101120000", true),
             ("banned", "2026-02-02", true),
         ] {
             assert_eq!(marks_inactive(name, value, NOW_MS), is_marked_now, "{name}={value}");
