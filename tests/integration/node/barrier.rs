@@ -48,6 +48,7 @@ async fn node_with_a_silent_seed_serves_and_reports_unknown_state_until_the_seed
     let first = start(one, two).await;
     assert!(all_topics_are(&first, TopicStatus::Unknown).await);
     let unknown = ["overrides", "pool_layouts", "usage_ids"];
+    wait_until("the first node is ready", || async { status(&first).await.ready }).await;
     let readiness: Value = first.get_json("/readyz").await;
     assert_eq!(readiness, json!({ "ready": true, "reasons": [], "unknown": unknown }));
     let has_problem = async || {
