@@ -183,6 +183,14 @@ impl Replicator {
             recorder.add_warnings(local, files.failure_warnings());
         }
 
+        if matches!(result, Err(Failure::InDoubt)) && !mode.dry_run {
+            // The cluster can still commit this revision, and no other node records its author.
+            let (name, summary) = (&self.node.name, &revision.summary);
+            let text =
+                format!("{name} proposed {revision}, which may still be committed: {summary}");
+            self.node.events.tell(EventKind::AdminRequest, &revision, text);
+        }
+
         let mut report = recorder.finish(&coordinator, result, &members, &survey.absent_voters());
         (report.changes, report.sites) = (changes.settings, changes.sites);
         report.files = [changes.files, files.differences].concat();
