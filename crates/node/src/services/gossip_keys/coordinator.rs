@@ -77,11 +77,10 @@ impl KeyRotation {
         let steps = steps::plan(&keyring, &primaries, &key, time::unix_ms() / 1000);
         for step in steps.map_err(|error| not_started(error.to_string()))? {
             reports = self.run_step(&step, &members, &reports).await.map_err(|cause| {
-                format!(
-                    "the rotation stopped while {}: {cause}. The nodes can still communicate; run \
-                     `tidegate keys rotate` again",
-                    step.action
-                )
+                let stop = format!("the rotation stopped while {}", step.action);
+                // The earlier steps have changed the keys.
+                self.node.events.tell(EventKind::AdminRequest, &self.node.name, &stop);
+                format!("{stop}: {cause}. The nodes can still communicate; run `tidegate keys rotate` again")
             })?;
         }
         members.sort_by(|a, b| humanize::natural_order(&a.name.0, &b.name.0));
