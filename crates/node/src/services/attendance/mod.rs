@@ -28,6 +28,7 @@ use tidegate_cluster::replication::StoredAcceptor;
 use tokio::sync::watch;
 
 use self::register::{NodeRecord, Register, Standing};
+pub(crate) use self::roll::possible_aliases;
 use self::settings::Settings;
 use self::turnover::Turnover;
 use super::maintenance::Maintenance;
@@ -154,6 +155,11 @@ impl Attendance {
 
     pub(crate) fn is_forgotten(&self, address: SocketAddr) -> bool {
         self.register().get(address).is_some_and(NodeRecord::is_forgotten)
+    }
+
+    /// Whether `address` belongs to a present or former member.
+    pub(crate) fn is_registered(&self, address: SocketAddr) -> bool {
+        self.register().get(address).is_some()
     }
 
     fn register(&self) -> MutexGuard<'_, Register> {

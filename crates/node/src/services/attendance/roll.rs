@@ -31,6 +31,19 @@ pub(super) fn individual_addresses(entries: &[Entry]) -> HashSet<SocketAddr> {
     addresses
 }
 
+/// The number of `running` members that the `listed` seeds may name under another address.
+pub(crate) fn possible_aliases(
+    mut running: HashSet<SocketAddr>,
+    listed: &[SocketAddr],
+    local: SocketAddr,
+) -> usize {
+    for address in listed {
+        running.remove(address);
+    }
+    // Many lists simply omit the node itself.
+    if running.len() == 1 && running.contains(&local) { 0 } else { running.len() }
+}
+
 /// What this node knows about gossip addresses.
 #[derive(Default)]
 pub(super) struct Roll {
@@ -89,7 +102,9 @@ impl Roll {
         }
         // An address that never had a member may be an alias of a running member. Such addresses
         // are reported only if there are too many for that explanation.
-        if never_seen.len() > self.possible_aliases(entries, local) {
+        let listed = Vec::from_iter(entries.iter().flat_map(|entry| &entry.addresses).copied());
+        let running = self.running.keys().copied().collect();
+        if never_seen.len() > possible_aliases(running, &listed, local) {
             absent.extend(never_seen);
         }
         absent
@@ -107,14 +122,6 @@ impl Roll {
             addresses.retain(|address| self.awaited.contains(address));
         }
         addresses
-    }
-
-    /// The number of running members that `entries` may list under another address.
-    fn possible_aliases(&self, entries: &[Entry], local: SocketAddr) -> usize {
-        let listed: HashSet<_> = entries.iter().flat_map(|entry| &entry.addresses).collect();
-        let unlisted: Vec<_> = self.running.keys().filter(|key| !listed.contains(*key)).collect();
-        // Many lists simply omit the node itself.
-        if unlisted == [&local] { 0 } else { unlisted.len() }
     }
 }
 

@@ -1,5 +1,6 @@
 //! Sends the requests of the survey over the TLS channels of other services.
 
+use std::collections::HashSet;
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Weak};
@@ -20,6 +21,7 @@ use super::survey::{Purpose, Request, Response};
 use crate::barrier::search::Absence;
 use crate::peers::peer_calls::{PeerQuery, Reply, Target};
 use crate::peers::seeds::{SeedList, Seeds};
+use crate::services::attendance::possible_aliases;
 use crate::services::credentials::TransferError;
 use crate::state::NodeHandles;
 
@@ -93,28 +95,44 @@ impl SeedClient {
     }
 
     /// Connects to the seeds and saved peers that are neither members nor forgotten.
-    pub(super) async fn check_absent(&self, is_forgotten: impl Fn(SocketAddr) -> bool) -> Absence {
+    pub(super) async fn check_absent(
+        &self,
+        is_forgotten: impl Fn(SocketAddr) -> bool,
+        is_registered: impl Fn(SocketAddr) -> bool,
+    ) -> Absence {
         let Some(plan) = self.node.upgrade().map(|node| node.config.plan()) else {
             return Absence::MayRun;
         };
         let peers = plan.cluster.as_ref().map(|plan| plan.peers.as_slice()).unwrap_or_default();
-        let seeds =
-            self.other_seeds(&Seeds::resolve(&self.resolver, peers, RESPONSE_TIMEOUT).await);
-        let Some((saved, members)) = self.cluster().map(|c| (c.saved_peers(), c.members())) else {
+        let resolved = Seeds::resolve(&self.resolver, peers, RESPONSE_TIMEOUT).await;
+        let seeds = self.other_seeds(&resolved);
+        let Some((saved, members, local)) =
+            self.cluster().map(|c| (c.saved_peers(), c.members(), c.address().0))
+        else {
             return Absence::MayRun;
         };
         let (mut absent, host_ips) = (seeds.addresses, interface_addresses().unwrap_or_default());
         absent.extend(&saved);
+        let mut running = HashSet::from([local]);
         for member in members.iter().filter(|member| member.state.is_active()) {
             absent.remove(&member.address.0);
+            running.insert(member.address.0);
         }
+        let aliases = possible_aliases(running, &resolved.addresses(), local);
         absent.retain(|peer| {
             !is_forgotten(*peer) && !reaches_socket(*peer, self.plan.bind, &host_ips)
         });
         let checks = Vec::from_iter(
             absent.iter().map(|peer| refuses(self.plan.presumed_sync_address(*peer))),
         );
-        if !seeds.unresolved.is_empty() || join_all(checks).await.contains(&false) {
+        let (refusals, mut open) = (join_all(checks).await, Vec::new());
+        for (peer, is_refused) in absent.iter().zip(refusals) {
+            if !is_refused {
+                open.push(*peer);
+            }
+        }
+        let was_member = |peer: SocketAddr| saved.contains(&peer) || is_registered(peer);
+        if !seeds.unresolved.is_empty() || may_include_other_node(&open, aliases, was_member) {
             Absence::MayRun
         } else if saved.iter().any(|peer| absent.contains(peer)) {
             Absence::MayReturn
@@ -229,6 +247,16 @@ async fn refuses(address: SocketAddr) -> bool {
     matches!(result, Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused)
 }
 
+/// Whether the `open` addresses, which do not refuse connections, may lead to a node that is not a
+/// member. An address that never had a member may be one of the `aliases` of the running members.
+fn may_include_other_node(
+    open: &[SocketAddr],
+    aliases: usize,
+    was_member: impl Fn(SocketAddr) -> bool,
+) -> bool {
+    open.len() > aliases || open.iter().copied().any(was_member)
+}
+
 /// Whether traffic to `address` arrives at the local socket that is bound to `bind`.
 fn reaches_socket(address: SocketAddr, bind: SocketAddr, host_ips: &[IpAddr]) -> bool {
     if bind.ip().is_unspecified() {
@@ -241,6 +269,16 @@ fn reaches_socket(address: SocketAddr, bind: SocketAddr, host_ips: &[IpAddr]) ->
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn alias_of_a_running_member_is_not_another_node() {
+        let address = |host: u8| SocketAddr::from(([10, 0, 0, host], 9090));
+        let (running, seeds) = ([1, 2].map(address), [11, 12, 13].map(address));
+        let aliases = possible_aliases(HashSet::from(running), &seeds, address(1));
+        assert!(!may_include_other_node(&seeds[..2], aliases, |_| false));
+        assert!(may_include_other_node(&seeds, aliases, |_| false));
+        assert!(may_include_other_node(&seeds[..2], aliases, |peer| peer == address(12)));
+    }
 
     #[test]
     fn seed_on_another_local_interface_is_not_a_peer() {

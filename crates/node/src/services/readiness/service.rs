@@ -115,11 +115,14 @@ impl SurveyService {
         let (client, attendance) = (self.gate.client.clone(), Arc::downgrade(&self.attendance));
         Box::new(move || {
             let (client, attendance) = (client.clone(), attendance.clone());
+            let register = attendance.clone();
+            let is_registered =
+                move |peer| register.upgrade().is_some_and(|a| a.is_registered(peer));
             let is_forgotten =
                 move |peer| attendance.upgrade().is_some_and(|a| a.is_forgotten(peer));
             Box::pin(async move {
                 let Some(client) = client else { return Absence::Stopped };
-                client.check_absent(is_forgotten).await
+                client.check_absent(is_forgotten, is_registered).await
             })
         })
     }
