@@ -6,7 +6,8 @@ use rand::rngs::StdRng;
 use tidegate_base::common::time;
 use tidegate_cluster::MemberView;
 
-use super::search::{Absence, Request, Response, Search};
+use super::overrides::has_caught_up;
+use super::search::{Absence, DEADLINE, Request, Response, Search};
 use crate::fixtures::member;
 use crate::state::TopicState::{self, Alone, Behind, Current, Gathered, Unknown};
 use crate::state::TopicStates;
@@ -95,6 +96,13 @@ fn large_cluster_samples_its_peers_unless_no_node_is_current() {
     assert!(healthy.states == [Current; 2] && healthy.probed <= 10, "{}", healthy.probed);
     let lowest_id = start(1, &[Peer::Reports(Unknown); 40], Absence::Stopped);
     assert_eq!((lowest_id.states, lowest_id.probed), ([Current; 2], 40));
+}
+
+#[test]
+fn differing_overrides_settle_before_the_deadline_unless_a_backlog_is_arriving() {
+    assert!(!has_caught_up(Duration::from_millis(500), 0));
+    assert!(has_caught_up(DEADLINE - Duration::from_millis(500), 30));
+    assert!(!has_caught_up(DEADLINE, 800));
 }
 
 #[test]
