@@ -17,7 +17,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use futures_util::StreamExt as _;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use tidegate_base::common::time;
@@ -72,8 +72,28 @@ impl Barrier {
         }
     }
 
-    /// Starts the search from these `states`, which the new process of an upgrade inherits.
-    pub(crate) fn restart(&self, states: &TopicStates) {
+    /// Continues from the states that the new process of an upgrade has inherited, and fetches the
+    /// denials that the previous process has not enforced.
+    pub(crate) async fn resume(&self) {
+        if self.node.cluster.is_none() {
+            // A standalone node is alone, and lists no topics.
+            *self.node.topics.lock() = TopicStates::default();
+            return;
+        }
+        let inherited = self.node.topics.lock().clone();
+        self.restart(&inherited);
+        let (plan, mut fetches) = (self.node.config.plan(), Vec::new());
+        for topic in &self.topics {
+            let is_new = topic.is_needed(&plan) && !inherited.listed.contains_key(topic.name());
+            if is_new && topic.delays_upgrade() {
+                fetches.push(fetch_now(&self.node, &**topic));
+            }
+        }
+        join_all(fetches).await;
+    }
+
+    /// Starts the search from these `states`.
+    fn restart(&self, states: &TopicStates) {
         let plan = self.node.config.plan();
         let has_seeds = plan.cluster.iter().any(|cluster| !cluster.peers.is_empty());
         let has_saved = self.node.cluster.iter().any(|cluster| !cluster.saved_peers().is_empty());

@@ -14,6 +14,11 @@ pub(crate) trait StartupTopic: Send + Sync {
     /// Whether `plan` uses the state. A node fetches and reports only the topics that it needs.
     fn is_needed(&self, plan: &Plan) -> bool;
 
+    /// Whether an upgrade that starts to need the topic fetches it before the new process serves.
+    fn delays_upgrade(&self) -> bool {
+        false
+    }
+
     /// Makes one attempt to fetch the state of `peer`, and returns whether this node has all of it.
     /// The barrier repeats a failed attempt, and drops the future when the listeners open.
     fn fetch<'a>(&'a self, peer: &'a MemberView) -> BoxFuture<'a, bool>;

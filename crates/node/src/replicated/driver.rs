@@ -194,6 +194,10 @@ impl<R: Replicated> StartupTopic for Driver<R> {
         R::DENIES_ACCESS && self.is_shared() && R::is_enforced_by(plan)
     }
 
+    fn delays_upgrade(&self) -> bool {
+        R::DENIES_ACCESS
+    }
+
     fn fetch<'a>(&'a self, peer: &'a MemberView) -> BoxFuture<'a, bool> {
         Box::pin(async { self.collection.exchange(&self.node, peer).await != Outcome::Failed })
     }

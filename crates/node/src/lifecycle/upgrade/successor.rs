@@ -158,8 +158,7 @@ impl Successor {
             let _ = timeout(2 * DEADLINE, barrier.wait()).await;
             self.bans.publish_bans();
         } else {
-            let inherited = self.node.topics.lock().clone();
-            barrier.restart(&inherited);
+            barrier.resume().await;
         }
         let pending = takeover.pending.lock().take();
         if let Some(responder) = pending {
