@@ -71,6 +71,8 @@ pub(crate) struct Search {
     changes: (u32, Instant),
     /// The peers that get the `GRACE` period.
     awaited: HashSet<NodeId>,
+    /// The peers whose last probe has failed. A topic that a reload has added does not wait for them.
+    unreachable: HashSet<NodeId>,
     absence: Absence,
 }
 
@@ -103,6 +105,7 @@ impl Search {
             peer_count: 0,
             changes: (0, now),
             awaited: HashSet::new(),
+            unreachable: HashSet::new(),
             absence: Absence::MayRun,
         }
     }
@@ -113,6 +116,7 @@ impl Search {
         for name in names {
             self.topics.entry(name).or_insert_with(|| {
                 (self.last_round, self.changes.1) = (None, now);
+                self.unreachable.clear();
                 Progress { added_at: Some(now), ..Progress::default() }
             });
         }
@@ -173,6 +177,7 @@ impl Search {
         match (request, response) {
             (Request::Probe(peer), Response::States(states)) => {
                 self.awaited.insert(peer);
+                self.unreachable.remove(&peer);
                 for (name, topic) in &mut self.topics {
                     let state = states.get(name);
                     topic.has_current_peer |=
@@ -184,7 +189,10 @@ impl Search {
                     }
                 }
             }
-            (Request::Probe(peer), Response::Unreachable) => drop(self.awaited.remove(&peer)),
+            (Request::Probe(peer), Response::Unreachable) => {
+                self.awaited.remove(&peer);
+                self.unreachable.insert(peer);
+            }
             (Request::Fetch(peer, name, state), Response::Fetched) => {
                 if let Some(topic) = self.topics.get_mut(name) {
                     topic.fetched.insert(peer, state);
@@ -209,9 +217,13 @@ impl Search {
             }
         }
         let may_miss_peer = topic.added_at.is_none() && !self.are_absent_peers_stopped(now);
-        let state = match topic.lowest_fetched(peers) {
+        let mut required = peers.to_vec();
+        if topic.added_at.is_some() {
+            required.retain(|peer| !self.unreachable.contains(&peer.node_id));
+        }
+        let state = match topic.lowest_fetched(&required) {
             Some(lowest) if !may_miss_peer => match lowest {
-                _ if peers.is_empty() => TopicState::Alone,
+                _ if required.is_empty() => TopicState::Alone,
                 // The peers of a large cluster do not gather, because that takes a query for each pair.
                 _ if fanout::is_large(peers.len()) => TopicState::Current,
                 TopicState::Behind | TopicState::Unknown => TopicState::Gathered,
@@ -244,11 +256,13 @@ impl Search {
             && self.topics.values().any(is_waiting)
     }
 
-    /// The rounds slow down with time. In a small cluster, each change of the members restarts them.
+    /// The rounds slow down with time. An added topic restarts them, and in a small cluster so does
+    /// each change of the members.
     fn is_round_due(&self, now: Instant) -> bool {
         let Some(last_round) = self.last_round else { return true };
+        let added_at = self.topics.values().filter_map(|topic| topic.added_at).max();
         let interval = match fanout::is_large(self.peer_count) {
-            true => (last_round - self.started) / 2,
+            true => (last_round - added_at.unwrap_or(self.started)) / 2,
             false if self.changes.1 > last_round => return true,
             false => (last_round - self.changes.1) / 4,
         };

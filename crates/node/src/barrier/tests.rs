@@ -106,6 +106,39 @@ fn differing_overrides_settle_before_the_deadline_unless_a_backlog_is_arriving()
 }
 
 #[test]
+fn added_topic_restarts_the_rounds_of_a_large_cluster() {
+    let (started, mut rng) = (time::now(), StdRng::seed_from_u64(1));
+    let mut members = vec![MemberView { is_local: true, ..member(1) }];
+    members.extend((2..40).map(member));
+    let mut search = Search::new([("bans", Current)], true, started);
+    let added_at = started + Duration::from_secs(60);
+    search.set_topics(&["bans", "keys"], added_at);
+    for now in [added_at, added_at + Duration::from_millis(100)] {
+        assert!(!search.step(&members, None, now, &mut rng).is_empty());
+        search.in_flight.clear();
+    }
+}
+
+#[test]
+fn added_topic_does_not_wait_for_a_crashed_member() {
+    let (now, mut rng) = (time::now(), StdRng::seed_from_u64(1));
+    let members = [MemberView { is_local: true, ..member(1) }, member(2), member(3)];
+    let (healthy, crashed) = (members[1].node_id, members[2].node_id);
+    let mut search = Search::new([], false, now);
+    search.set_topics(&["keys"], now);
+    for response in [
+        None,
+        Some((Request::Probe(crashed), Response::Unreachable)),
+        Some((Request::Probe(healthy), Response::States(TopicStates::all(Gathered)))),
+        Some((Request::Fetch(healthy, "keys", Gathered), Response::Fetched)),
+    ] {
+        assert!(!search.is_over(now));
+        search.step(&members, response, now, &mut rng);
+    }
+    assert_eq!(search.lowest(), Current);
+}
+
+#[test]
 fn topic_that_a_reload_adds_does_not_wait_for_absent_peers() {
     let now = time::now();
     let mut search = Search::new([("bans", Unknown)], true, now);
