@@ -77,7 +77,14 @@ impl Service for Arc<SurveyService> {
 
     fn problems(&self) -> Vec<Problem> {
         let unknown = self.gate.node.topics.lock().unknown().join(", ");
+        let behind = self.gate.node.topics.lock().up_to(TopicState::Behind).join(", ");
         let cause = (self.gate.node.phase.is_serving() && !unknown.is_empty()).then(|| {
+            if behind == unknown {
+                return format!(
+                    "this node is still fetching {behind} from its peers; if that persists, test \
+                     the cluster port with `tidegate doctor`"
+                );
+            }
             format!(
                 "no peer has confirmed {unknown} since this node started; start the absent nodes and \
                  allow connections to them, or remove them with `tidegate forget`"
