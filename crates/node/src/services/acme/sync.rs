@@ -88,7 +88,7 @@ impl Context {
                 on_demand: replica.on_demand_digest(),
             }
         };
-        let candidacy = match self.send(peer, &request).await {
+        let (candidacy, is_complete) = match self.send(peer, &request).await {
             Reply::Response(Response::Summary {
                 is_candidate,
                 index,
@@ -101,15 +101,16 @@ impl Context {
                     Some(index) => Candidacy::Only(index.iter().map(|(id, _)| *id).collect()),
                     None => Candidacy::Same,
                 };
-                self.fetch(peer, &[index.unwrap_or_default(), spares].concat(), &directories).await;
-                self.fetch_on_demand(peer, on_demand).await;
-                candidacy
+                let index = [index.unwrap_or_default(), spares].concat();
+                let has_managed = self.fetch(peer, &index, &directories).await;
+                let has_on_demand = self.fetch_on_demand(peer, on_demand).await;
+                (candidacy, has_managed && has_on_demand)
             }
-            Reply::Absent => Candidacy::None,
+            Reply::Absent => (Candidacy::None, true),
             Reply::Response(_) | Reply::Unresponsive => return Outcome::Failed,
         };
         self.acme.state.lock().peers.set_candidacy(actor(peer), candidacy);
-        Outcome::Done
+        if is_complete { Outcome::Done } else { Outcome::Failed }
     }
 
     /// Fetches the managed records and the spare certificates that are newer in a peer's `index`.
@@ -118,19 +119,19 @@ impl Context {
         peer: &MemberView,
         index: &[(RecordId, Version)],
         directories: &[String],
-    ) {
+    ) -> bool {
         let spares = self.acme.state.lock().replica.missing_spares(index, directories);
         for chunk in index.chunks(MAX_FETCH) {
             let outdated = self.acme.state.lock().replica.outdated(chunk);
             if !self.fetch_records(peer, &outdated).await {
-                return;
+                return false;
             }
         }
-        self.fetch_records(peer, &spares).await;
+        self.fetch_records(peer, &spares).await
     }
 
     /// Fetches the on-demand records that are newer in a peer's `index`.
-    async fn fetch_on_demand(&self, peer: &MemberView, index: Vec<(RecordId, Version)>) {
+    async fn fetch_on_demand(&self, peer: &MemberView, index: Vec<(RecordId, Version)>) -> bool {
         let mut remaining = index.into_iter();
         loop {
             // Other peers may supply some of the records in the meantime.
@@ -141,7 +142,7 @@ impl Context {
                 missing.map(|(id, _)| id).take(MAX_FETCH).collect()
             };
             if ids.is_empty() || !self.fetch_records(peer, &ids).await {
-                return;
+                return ids.is_empty();
             }
         }
     }
