@@ -157,7 +157,9 @@ impl<R: Replicated> Service for Arc<Driver<R>> {
 
     fn drain<'a>(&'a self, step: Drain) -> Hook<'a> {
         match step {
-            Drain::Idle { .. } => Box::pin(self.collection.replica().file.flush()),
+            Drain::Idle { .. } if !R::HAS_FINAL_SAVE => {
+                Box::pin(self.collection.replica().file.flush())
+            }
             _ => done(),
         }
     }

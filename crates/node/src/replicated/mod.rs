@@ -50,6 +50,10 @@ pub(crate) trait Replicated: Send + Sync + 'static {
     const REPEAT_INTERVAL: Duration = Duration::from_secs(10);
     /// The pause after each save, which merges a burst of changes into one write.
     const SAVE_INTERVAL: Duration = Duration::from_millis(100);
+    /// Maximum wait for a save, so that a stuck disk cannot block a shutdown or an upgrade.
+    const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
+    /// Whether the collection's own service saves it at shutdown, in place of the driver.
+    const HAS_FINAL_SAVE: bool = false;
 
     fn replica(&self) -> &Replica;
 

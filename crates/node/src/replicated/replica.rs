@@ -60,7 +60,7 @@ impl Replica {
             min_interval: R::SAVE_INTERVAL,
             poll_interval: None,
             retry_delay: Duration::from_secs(10),
-            wait_timeout: Duration::from_secs(5),
+            wait_timeout: R::SAVE_TIMEOUT,
         };
         let contents = Contents { files: R::FILES, writer: OnceLock::new() };
         let file = StateFile::new(plan.state_dir.clone(), policy, contents);

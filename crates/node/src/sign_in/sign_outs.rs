@@ -27,6 +27,8 @@ impl Replicated for Owners {
     const UPGRADE_FIELD: &'static str = "sessions";
     const REPEAT_INTERVAL: Duration = Duration::from_secs(5);
     const SAVE_INTERVAL: Duration = Duration::from_secs(1);
+    const SAVE_TIMEOUT: Duration = Duration::from_secs(3);
+    const HAS_FINAL_SAVE: bool = true;
 
     fn replica(&self) -> &Replica {
         &self.store.replica

@@ -34,6 +34,7 @@ impl Replicated for Attendance {
     const SAVE_ERROR: &'static str = "cannot save the expected nodes";
     const DENIES_ACCESS: bool = false;
     const SAVE_INTERVAL: Duration = Duration::from_millis(500);
+    const SAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
     fn replica(&self) -> &Replica {
         &self.replica
