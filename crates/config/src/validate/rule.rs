@@ -132,7 +132,10 @@ fn plan<'f>(
 
     // An HTTP rule limits requests, so its limits are in the HTTP plan.
     let (http, routes, rate_limit) = if is_http {
-        let backends = http::RuleBackends { inline: &inline, pool: &pool, tls: &backend_tls };
+        let others = groups.get(&None).into_iter().flat_map(|shared| &shared.groups[1..]);
+        let pools: Vec<&PoolPlan> =
+            iter::once(&pool).chain(others.map(|group| &*group.pool)).collect();
+        let backends = http::RuleBackends { inline: &inline, pools: &pools, tls: &backend_tls };
         let (http, routes) = http::plan(rule, &backends, file, context, diagnostics);
         pool::check_grpc_protocol(&inline, context, diagnostics);
         check_auto_protocol(&pool, &http, &routes, context, diagnostics);
@@ -279,4 +282,44 @@ fn proxy_protocol_sources(
         diagnostics.error(&format!("{path}.proxy_protocol.accept"), message, hint);
     }
     Some(trusted.clone())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    /// The errors or warnings for a rule with `keys`. Only its second group has the keys `green`.
+    fn diagnostics(green: &str, keys: &str) -> String {
+        let text = format!(
+            "upstreams: [{{ name: blue, backends: ['a:1'] }}, {{ name: green, backends: ['b:1'], {green} }}, \
+             {{ name: shop, groups: [{{ upstream: blue, weight: 1 }}, {{ upstream: green, weight: 0 }}] }}]\n\
+             rules: [{{ name: web, listen: '127.0.0.1:1', protocol: http, upstream: shop, {keys} }}]"
+        );
+        match crate::parse(&text, "lb.yaml", Path::new("")) {
+            Ok(loaded) => loaded.warnings.iter().map(|warning| &*warning.message).collect(),
+            Err(errors) => format!("error: {errors}"),
+        }
+    }
+
+    #[test]
+    fn every_group_of_the_default_upstream_is_validated() {
+        let text = diagnostics(
+            "backend_tls: { insecure_skip_verify: true }",
+            "mirror: { backends: ['m:1'] }",
+        );
+        assert!(text.contains("receives copies in plaintext"), "{text}");
+
+        let keys = "routes: [{ match: { host: a.test }, backends: ['b:1'], \
+                    access: { allow: [10.0.0.0/8] } }], http: { reject_ambiguous: false }";
+        let text = diagnostics("balance: random", keys);
+        assert!(text.contains("requests to the default backends bypass"), "{text}");
+
+        for (green, keys) in [
+            ("balance: consistent_hash", "hash_by: path"),
+            ("backend_connection_limit: 4, backend_queue: { order: fair }", "fair_by: subnet"),
+        ] {
+            let text = diagnostics(green, keys);
+            assert!(!text.starts_with("error"), "{text}");
+        }
+    }
 }

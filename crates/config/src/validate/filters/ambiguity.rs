@@ -13,10 +13,10 @@ use super::{Diagnostics, RouteRecord, RuleContext};
 const MAX_COMPARISONS: usize = 2_000_000;
 
 /// Rejects each open route to all paths of a protected backend, and warns once for each
-/// `reject_ambiguous: false` that lets a request evade a protection. `pool` has the rule's default backends.
+/// `reject_ambiguous: false` that lets a request evade a protection. `pools` has the rule's default backends.
 pub(super) fn check(
     http: &HttpPlan,
-    pool: &PoolPlan,
+    pools: &[&PoolPlan],
     records: &[RouteRecord<'_>],
     context: RuleContext<'_>,
     diagnostics: &mut Diagnostics<'_>,
@@ -39,9 +39,10 @@ pub(super) fn check(
             pools,
         ));
     }
-    if !pool.backends.is_empty() {
+    if pools.iter().any(|pool| !pool.backends.is_empty()) {
         let label = "the default backends";
-        routes.push(ComparedRoute::new(label, context.path, &default_route, None, [pool]));
+        let pools = pools.iter().copied();
+        routes.push(ComparedRoute::new(label, context.path, &default_route, None, pools));
     }
     let protected = Vec::from_iter(routes.iter().filter(|route| !route.barriers.is_empty()));
     let catch_alls = Vec::from_iter(routes.iter().filter(|route| route.plan.is_catch_all()));

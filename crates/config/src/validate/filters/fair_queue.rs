@@ -33,16 +33,16 @@ pub(super) fn priority(written: Option<QueuePriority>, inherited: Priority) -> P
     }
 }
 
-/// Reports the keys that have no effect. `options` and `pool` belong to the rule's default backends.
+/// Reports the keys that have no effect. `options` and `pools` belong to the rule's default backends.
 pub(super) fn check(
     options: &HttpOptions,
-    pool: &PoolPlan,
+    pools: &[&PoolPlan],
     routes: &[RouteRecord<'_>],
     context: RuleContext<'_>,
     diagnostics: &mut Diagnostics<'_>,
 ) {
-    let mut in_rule =
-        Coverage { has_fair_queue: pool.has_fair_queue, has_auth: options.auth.is_some() };
+    let has_fair_queue = pools.iter().any(|pool| pool.has_fair_queue);
+    let mut in_rule = Coverage { has_fair_queue, has_auth: options.auth.is_some() };
     for (parent, nested) in families(routes) {
         let mut in_family = Coverage::of(parent);
         for route in nested {

@@ -27,13 +27,13 @@ pub(super) fn rule_key(
 /// Returns the message and hint if `hash_by` would have no effect on the rule's default backends.
 pub(super) fn rule_conflict(
     options: &HttpOptions,
-    pool: &PoolPlan,
+    pools: &[&PoolPlan],
     context: RuleContext<'_>,
     diagnostics: &Diagnostics<'_>,
 ) -> Option<(&'static str, &'static str)> {
-    let mut pools = vec![pool];
+    let mut pools = pools.to_vec();
     // Without backends, there are no requests to copy.
-    if !pool.backends.is_empty() {
+    if pools.iter().any(|pool| !pool.backends.is_empty()) {
         pools.extend(mirror_upstream(context.rule.mirror.as_deref(), diagnostics));
     }
     find_conflict(options, pools)
@@ -67,7 +67,7 @@ pub(super) fn for_route(
 /// Reports the rule's `hash_by` if neither its default backends nor any of its `routes` use it.
 pub(super) fn check_rule_key(
     options: &HttpOptions,
-    pool: &PoolPlan,
+    pools: &[&PoolPlan],
     routes: &[RouteRecord<'_>],
     context: RuleContext<'_>,
     diagnostics: &mut Diagnostics<'_>,
@@ -76,7 +76,7 @@ pub(super) fn check_rule_key(
         .iter()
         .any(|route| route.config.hash_by.is_none() && route.options.hash_by.is_some());
     if !is_inherited
-        && let Some((message, hint)) = rule_conflict(options, pool, context, diagnostics)
+        && let Some((message, hint)) = rule_conflict(options, pools, context, diagnostics)
     {
         diagnostics.error(&context.field("hash_by"), message, hint);
     }

@@ -73,11 +73,11 @@ impl FilterPlanner {
         }
     }
 
-    /// Adds the rule's filter settings to its `options`. `pool` has its default backends.
+    /// Adds the rule's filter settings to its `options`. `pools` has its default backends.
     pub(super) fn for_rule(
         &self,
         options: HttpOptions,
-        pool: &PoolPlan,
+        pools: &[&PoolPlan],
         response_headers: &HeaderEdits,
         context: RuleContext<'_>,
         diagnostics: &mut Diagnostics<'_>,
@@ -93,7 +93,7 @@ impl FilterPlanner {
             },
             has_authorization: rule.authorization.is_some(),
             is_sticky: options.sticky.is_some(),
-            sends_proxy_header: pool.send_proxy.is_some(),
+            sends_proxy_header: pools.iter().any(|pool| pool.send_proxy.is_some()),
         };
         let options = HttpOptions {
             cors: cors::plan(
@@ -103,7 +103,7 @@ impl FilterPlanner {
                 context,
                 diagnostics,
             ),
-            cache: self.cache.for_rule(pool, &restrictions, context, diagnostics),
+            cache: self.cache.for_rule(pools[0], &restrictions, context, diagnostics),
             forwards_client_cert: client_cert::plan(
                 &rule.request_headers,
                 rule.auth.as_deref(),
@@ -120,7 +120,7 @@ impl FilterPlanner {
             auto_bans: auto_ban::plans(&rule.auto_ban, &self.ban_exemptions, context, diagnostics),
             fair_by: fair_queue::key(&rule.fair_by),
             queue_priority: fair_queue::priority(rule.queue_priority, options.queue_priority),
-            hash_by: match hash_by::rule_conflict(&options, pool, context, diagnostics) {
+            hash_by: match hash_by::rule_conflict(&options, pools, context, diagnostics) {
                 Some(_) => None,
                 None => self.hash_by.clone(),
             },
@@ -205,25 +205,25 @@ impl FilterPlanner {
         is_used.then_some(self.cache.max_size)
     }
 
-    /// Runs the checks that need all routes of the rule. `pool` has its default backends.
+    /// Runs the checks that need all routes of the rule. `pools` has its default backends.
     pub(super) fn check(
         &self,
         http: &mut HttpPlan,
-        pool: &PoolPlan,
+        pools: &[&PoolPlan],
         routes: &[RouteRecord<'_>],
         context: RuleContext<'_>,
         diagnostics: &mut Diagnostics<'_>,
     ) {
         if self.hash_by.is_some() {
-            hash_by::check_rule_key(&http.options, pool, routes, context, diagnostics);
+            hash_by::check_rule_key(&http.options, pools, routes, context, diagnostics);
         }
-        fair_queue::check(&http.options, pool, routes, context, diagnostics);
+        fair_queue::check(&http.options, pools, routes, context, diagnostics);
         http.blocks = block::plans(routes, context, diagnostics);
         (http.closed_overlaps, http.outranked_limits) =
             shadowing::check(http, routes, context, diagnostics);
         blocked_backends::check(http, routes, diagnostics);
         auth_loops::check(http, routes, context, diagnostics);
-        ambiguity::check(http, pool, routes, context, diagnostics);
+        ambiguity::check(http, pools, routes, context, diagnostics);
     }
 }
 

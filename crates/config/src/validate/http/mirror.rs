@@ -21,16 +21,16 @@ use crate::validate::{Diagnostics, listeners};
 
 const PLAINTEXT_COPIES: &str = "receives copies in plaintext, although a primary backend uses TLS";
 
-/// Builds the mirrors of a rule, by route name. `pool` has the rule's default backends. The routes
+/// Builds the mirrors of a rule, by route name. `pools` has the rule's default backends. The routes
 /// must be finished, because the rule's mirror takes its TLS settings from all pools that it copies.
 pub(in crate::validate) fn plans(
-    pool: &PoolPlan,
+    pools: &[&PoolPlan],
     routes: &[RouteRecord<'_>],
     file: &FileContext<'_>,
     context: RuleContext<'_>,
     diagnostics: &mut Diagnostics<'_>,
 ) -> BTreeMap<String, MirrorPlan> {
-    let has_default_backends = !pool.backends.is_empty();
+    let has_default_backends = pools.iter().any(|pool| !pool.backends.is_empty());
     // The rule's mirror covers the routes that have no `mirror` section and inherit none from a
     // parent.
     let mut mirrored = Vec::new();
@@ -42,7 +42,7 @@ pub(in crate::validate) fn plans(
         }
     }
     if has_default_backends {
-        mirrored.push(pool);
+        mirrored.extend_from_slice(pools);
     }
     let rule_site = Site {
         file,
@@ -50,7 +50,7 @@ pub(in crate::validate) fn plans(
         path: context.path,
         rule_name: context.rule_name,
         route_name: "",
-        primary: pool,
+        primary: pools[0],
         mirrored,
     };
     let inherited = match &context.rule.mirror {

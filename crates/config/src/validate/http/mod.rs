@@ -47,8 +47,8 @@ use crate::file;
 pub(super) struct RuleBackends<'a> {
     /// The pool that the rule's own keys describe. Routes inherit its settings.
     pub(super) inline: &'a PoolPlan,
-    /// The pool for requests without a route, which may be an upstream.
-    pub(super) pool: &'a PoolPlan,
+    /// The pools for requests without a route: one, or one for each group of the rule's upstream.
+    pub(super) pools: &'a [&'a PoolPlan],
     pub(super) tls: &'a DefaultTls,
 }
 
@@ -62,7 +62,7 @@ pub(super) fn plan<'f>(
     diagnostics: &mut Diagnostics<'_>,
 ) -> (HttpPlan, Vec<RouteRecord<'f>>) {
     let planner = OptionsPlanner::new(file, context, diagnostics);
-    let base = without_routes(backends.pool, &planner, file, context, diagnostics);
+    let base = without_routes(backends.pools, &planner, file, context, diagnostics);
     let inherited = Inherited {
         pool: PoolPlan {
             backends: Vec::new(),
@@ -87,7 +87,7 @@ pub(super) fn plan<'f>(
         warn_about_default_backends(backends.inline, context, diagnostics);
     }
 
-    let mirrors = mirror::plans(backends.pool, &records, file, context, diagnostics);
+    let mirrors = mirror::plans(backends.pools, &records, file, context, diagnostics);
     let mut http = HttpPlan { routes, mirrors, ..base };
     http.cache_size = planner.filters.cache_size(&http);
     auth::reserve_headers(&mut http);
@@ -97,13 +97,13 @@ pub(super) fn plan<'f>(
     let auth = http.all_options().filter_map(|options| options.auth.as_ref());
     auth::check_headers(&rule.request_headers, auth, context, diagnostics);
     user_limits::check(&records, context, diagnostics);
-    planner.filters.check(&mut http, backends.pool, &records, context, diagnostics);
+    planner.filters.check(&mut http, backends.pools, &records, context, diagnostics);
     (http, records)
 }
 
-/// Builds the settings of the rule itself. `pool` has its default backends.
+/// Builds the settings of the rule itself. `pools` has its default backends.
 fn without_routes(
-    pool: &PoolPlan,
+    pools: &[&PoolPlan],
     planner: &OptionsPlanner,
     file: &FileContext<'_>,
     context: RuleContext<'_>,
@@ -119,7 +119,7 @@ fn without_routes(
     let response_headers =
         headers::plan(&rule.response_headers, "response_headers", context, diagnostics);
     HttpPlan {
-        options: Arc::new(planner.for_rule(pool, &response_headers, context, diagnostics)),
+        options: Arc::new(planner.for_rule(pools, &response_headers, context, diagnostics)),
         rate_limits: limits::rate_limits(&rule.rate_limit, context, diagnostics),
         shared_limits: quotas::shared_limits(context, diagnostics),
         quotas: quotas::for_rule(context, diagnostics),

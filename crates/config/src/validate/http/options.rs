@@ -33,10 +33,10 @@ impl OptionsPlanner {
         }
     }
 
-    /// Builds the options of the rule. `pool` has its default backends.
+    /// Builds the options of the rule. `pools` has its default backends.
     pub(super) fn for_rule(
         &self,
-        pool: &PoolPlan,
+        pools: &[&PoolPlan],
         response_headers: &HeaderEdits,
         context: RuleContext<'_>,
         diagnostics: &mut Diagnostics<'_>,
@@ -70,7 +70,7 @@ impl OptionsPlanner {
         options.retries = retries::plan(rule.retries.as_ref(), &options, context, diagnostics);
         options.compression =
             compression::plan(rule.compression.as_ref(), &options, context, diagnostics);
-        self.filters.for_rule(options, pool, response_headers, context, diagnostics)
+        self.filters.for_rule(options, pools, response_headers, context, diagnostics)
     }
 
     /// Builds the options of a route on top of the inherited options.
