@@ -74,6 +74,22 @@ fn dead_backends_get_no_traffic_but_a_failed_probation_affects_it() {
     site.wait_for_revision(1, "blue");
 }
 
+#[test]
+#[ignore = "needs root"]
+fn rejected_apply_keeps_the_cached_responses() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let site = Site::start(1);
+    let node = &site.nodes[0];
+    let mut app = Backend::start(site.gateway(), ([10, 0, 0, 254], 84).into(), "app", &["--http"]);
+    site.write("cached.yaml", &rules(84, "    cache: { default_ttl: 1h }\n"));
+    site.write("down.yaml", &rules(83, "    cache: { default_ttl: 2h }\n"));
+    node.run("apply cached.yaml").expect(true, &[]);
+    assert_eq!(node.backend().as_deref(), Ok("app"));
+    node.run("apply down.yaml").expect(false, &["`web` would have no available"]);
+    app.kill();
+    assert_eq!(node.backend().as_deref(), Ok("app"));
+}
+
 /// Periodic checks never change a verdict during this test.
 #[test]
 #[ignore = "needs root"]

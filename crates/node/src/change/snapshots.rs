@@ -42,6 +42,7 @@ impl SnapshotPublisher {
         previous: &Snapshot,
         change: &PlanChange<'_>,
     ) {
+        build::add_cache_routes(&next, previous);
         next.bans = self.bans.view();
         let plan = self.config.plan();
         next.tracer = self.spans.configure(&plan, &next.log_options);

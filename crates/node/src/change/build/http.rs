@@ -11,12 +11,12 @@ use tidegate_net::tls::TlsMode;
 use tidegate_proxy::http::{RouteMirror, RuleCache};
 use tidegate_proxy::otlp::SecretValues;
 use tidegate_proxy::plan::http_plan::{CookiePlan, HttpPlan, RoutePlan, StickyPlan};
-use tidegate_proxy::{HttpPlanError, HttpRule, Route, RouteParts, Rule, RuleSpec};
+use tidegate_proxy::{HttpPlanError, HttpRule, Route, RouteParts, Rule, RuleSpec, Snapshot};
 
 use super::auth::Authenticators;
 use super::limits::LimitBuilder;
 use super::pools::Pools;
-use super::{RuleDeps, ipv6_prefix};
+use super::{RuleDeps, ipv6_prefix, rules_by_name};
 
 /// Validates `plan`. Call this before any pool starts its health checks.
 pub(super) fn validate(plan: &HttpPlan) -> Result<(), HttpPlanError> {
@@ -94,12 +94,20 @@ pub(super) fn build(
         rule.unrouted = Arc::clone(&old.unrouted);
         rule.continue_block_counts(old);
     }
-    if let Some(store) = rule.cache_store() {
-        // The running routes keep their responses, so this is safe even if the reload fails.
-        let running = previous.rule.map(cache_digests).unwrap_or_default();
-        store.add_routes(&cache_digests(&rule) - &running);
-    }
     Ok(rule)
+}
+
+/// Removes the outdated cached responses of the routes that return in `next`. Call this only when
+/// `next` is about to replace the running snapshot `previous`, which shares its caches.
+pub(crate) fn add_cache_routes(next: &Snapshot, previous: &Snapshot) {
+    let old_rules = rules_by_name(previous);
+    for rule in &next.rules {
+        let Some(http) = rule.http.as_deref() else { continue };
+        let Some(store) = http.cache_store() else { continue };
+        let old = old_rules.get(&rule.plan.name).and_then(|old| old.http.as_deref());
+        let running = old.map(cache_digests).unwrap_or_default();
+        store.add_routes(&cache_digests(http) - &running);
+    }
 }
 
 /// Gives each nested route the concurrency and bandwidth limits of its parent.

@@ -44,6 +44,7 @@ mod pools;
 mod route_logs;
 mod tickets;
 
+pub(crate) use self::http::add_cache_routes;
 use limits::LimitBuilder;
 use pools::Pools;
 
