@@ -47,6 +47,8 @@ impl TrafficGuard {
         // Requests that already fail lose nothing.
         previous_checks.finish().await;
         let before = services(previous, RemovedBackends::new(), &previous_checks);
+        // A pool that both snapshots share may have recovered during the wait.
+        let after = services(next, RemovedBackends::new(), &next_checks);
         if let Some((lost, cause)) = find_lost(&before, &after) {
             return Err(format!(
                 "{cause}, so `{lost}` would have no available backend; fix the cause, or use \
@@ -75,4 +77,52 @@ fn changed_pools<'a>(snapshot: &'a Snapshot, other: &Snapshot) -> Vec<&'a Arc<Po
     let changed = snapshot.rules.iter().filter(|rule| !unchanged.contains(&Arc::as_ptr(rule)));
     let pools = changed.flat_map(|rule| rule.serving_pools().chain(rule.authorities()));
     pools.filter(|pool| !snapshot.idle_pools().contains(pool)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+    use std::path::Path;
+    use std::time::Duration;
+
+    use super::*;
+    use crate::change::build::{build_snapshot, offline};
+
+    #[tokio::test]
+    async fn shared_pool_that_recovers_during_the_checks_is_no_loss() {
+        let [shared, silent] = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+        let (address, deps) = (shared.local_addr().unwrap(), offline::rule_deps());
+        let build = |routes: &str, previous: &Snapshot| {
+            let text = format!(
+                "rules: [{{ name: web, listen: '127.0.0.1:1', protocol: http, backends: ['{address}'], \
+                 health_check: {{ type: tcp, interval: 1m, timeout: 5s, fall: 100 }}{routes} }}]"
+            );
+            let plan = tidegate_config::parse(&text, "lb.yaml", Path::new("")).unwrap().plan;
+            build_snapshot(&plan, previous, &[], &deps).unwrap()
+        };
+        // The guard waits for the check of the removed route until `silent` is closed.
+        let removed = format!(
+            ", routes: [{{ match: {{ path: /old }}, backends: ['{}'], \
+             health_check: {{ type: http, interval: 1m, timeout: 30s }} }}]",
+            silent.local_addr().unwrap()
+        );
+        let previous = build(&removed, &Snapshot::empty());
+        let (next, pool) = (build("", &previous), &previous.rules[0].pool);
+        assert!(Arc::ptr_eq(pool, &next.rules[0].pool));
+        pool.first_checks().await;
+        let before = services(&previous, RemovedBackends::new(), &Recheck::default());
+        let guard = TrafficGuard::new(before);
+
+        drop(shared);
+        let recover = async {
+            Recheck::resume([pool]).finish().await;
+            // The guard polls for the failed result, and offers no state to wait for.
+            tokio::time::sleep(Duration::from_millis(50)).await;
+            let _shared = TcpListener::bind(address).unwrap();
+            Recheck::start([pool], time::now()).finish().await;
+            drop(silent);
+        };
+        let (result, ()) = tokio::join!(guard.check_snapshots(&previous, &next), recover);
+        assert_eq!(result, Ok(()));
+    }
 }
