@@ -3685,6 +3685,7 @@ components:
       required: ["route"]
       description: "The body of `POST /api/v1/splits`, and of the operations below that path."
       properties:
+        allow_missing: {type: "boolean", description: "Whether the check and the status omit failed and absent nodes, as long as a majority remains."}
         force: {type: "boolean", description: "Whether to proceed even if working traffic would move to groups in which no backend responds."}
         reset: {type: "boolean", description: "Whether to restore the configured weights."}
         route: {type: "string", description: "An upstream with groups, `rule/route`, or a rule that has only one route with groups."}

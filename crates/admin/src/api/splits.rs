@@ -25,6 +25,9 @@ pub struct SplitRequest {
     /// Whether to proceed even if working traffic would move to groups in which no backend responds.
     #[serde(default)]
     pub force: bool,
+    /// Whether the check and the status omit failed and absent nodes, as long as a majority remains.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allow_missing: bool,
 }
 
 /// `GET /api/v1/splits`.

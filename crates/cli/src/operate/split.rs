@@ -14,6 +14,9 @@ use super::wait::{REQUEST_TIMEOUT, WaitArgs, WaitError};
 use crate::admin_api::{Format, ViewArgs, admin_client, print_view, with_query};
 use crate::console::{CliError, block_on, failed};
 
+const MISSING_NODE_HINT: &str =
+    "If a node has failed, `--allow-missing` proceeds with a majority of the nodes.";
+
 #[derive(Args, Clone, Debug)]
 pub(crate) struct SplitArgs {
     /// Select this upstream with groups, or this route as RULE/ROUTE
@@ -29,6 +32,9 @@ pub(crate) struct SplitArgs {
     /// waits until they are healthy on every node, and changes nothing if they are not
     #[arg(long, requires = "route")]
     force: bool,
+    /// Do not wait for failed or absent nodes, as long as a majority remains
+    #[arg(long, requires = "waiting")]
+    allow_missing: bool,
     #[command(flatten)]
     wait: WaitArgs,
     #[command(flatten)]
@@ -37,7 +43,7 @@ pub(crate) struct SplitArgs {
 
 /// Runs `tidegate split`.
 pub(crate) fn run(args: SplitArgs) -> Result<(), CliError> {
-    let SplitArgs { route, weights, reset, force, wait, view } = args;
+    let SplitArgs { route, weights, reset, force, allow_missing, wait, view } = args;
     if weights.is_empty() && !reset {
         if wait.is_enabled() {
             return Err(CliError::Usage(
@@ -54,8 +60,8 @@ pub(crate) fn run(args: SplitArgs) -> Result<(), CliError> {
             return Err(CliError::Failed(format!("the group `{group}` is listed twice")));
         }
     }
-    let request =
-        SplitRequest { route: route.unwrap_or_default(), weights: by_group, reset, force };
+    let route = route.unwrap_or_default();
+    let request = SplitRequest { route, weights: by_group, reset, force, allow_missing };
     let client = admin_client(&view.node)?.with_timeout(REQUEST_TIMEOUT);
     if wait.is_enabled() && !force {
         block_on(wait_until_healthy(&client, &request, &wait))??;
@@ -70,7 +76,10 @@ pub(crate) fn run(args: SplitArgs) -> Result<(), CliError> {
     }
     block_on(wait_until_idle(&client, &request, &wait))??;
     if view.format == Format::Table {
-        print_result("every node uses these weights, and no group with weight 0 has connections")?;
+        let nodes = if allow_missing { "every reachable node" } else { "every node" };
+        print_result(&format!(
+            "{nodes} uses these weights, and no group with weight 0 has connections to wait for"
+        ))?;
     }
     Ok(())
 }
@@ -87,7 +96,7 @@ async fn wait_until_healthy(
         Err(WaitError::Rejected(error)) => Err(failed(format!("nothing was changed: {error}"))),
         Err(WaitError::TimedOut(details)) => Err(failed(format!(
             "the groups that gain traffic are not known to be healthy after {details}\nNothing was \
-             changed. Fix the cause, or wait longer with `--timeout`."
+             changed. Fix the cause, or wait longer with `--timeout`. {MISSING_NODE_HINT}"
         ))),
     }
 }
@@ -107,7 +116,8 @@ async fn wait_until_idle(
         }
         Err(WaitError::TimedOut(details)) => Err(failed(format!(
             "the groups with weight 0 may still be in use after {details}\nThe split was not undone. \
-             Wait longer with `--timeout`, or close the connections with `--cut-after`."
+             Wait longer with `--timeout`, or close the connections with `--cut-after`. \
+             {MISSING_NODE_HINT}"
         ))),
     }
 }

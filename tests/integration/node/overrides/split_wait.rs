@@ -200,15 +200,40 @@ async fn request_that_was_routed_before_the_split_does_not_reach_the_old_group()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn wait_rejects_a_group_that_another_route_keeps_busy() {
+async fn wait_accepts_a_group_that_another_route_uses_and_never_cuts_it() {
     let (blue, green) = (App::start("blue", true).await, App::start("green", true).await);
     let routes = format!("{{ name: old, match: {{ path: /old }}, upstream: blue }}, {SHOP}");
     let nodes = start(1, &[&blue], &[&green], &routes).await;
     let split = "split shop blue=0 green=1";
-    expect(&nodes[0], &format!("{split} --wait"), 1, "because site/old uses it too").await;
-    expect_responder(&nodes, "blue").await;
-    let forced = format!("{split} --force --cut-after 1ms --timeout 1ms");
-    expect(&nodes[0], &forced, 1, "n1 sends other traffic to group blue").await;
+    expect(&nodes[0], &format!("{split} --wait"), 0, "because site/old uses it too").await;
+    expect_responder(&nodes, "green").await;
+    expect(&nodes[0], "split shop --reset --wait", 0, "uses its configured weights").await;
+
+    let mut client = TcpStream::connect(nodes[0].address(8001)).await.unwrap();
+    client.write_all(b"POST /hang HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").await.unwrap();
+    wait_until("the request is in flight", async || blue.requests.load(SeqCst) == 1).await;
+    // The repeated command still waits for the old group.
+    let cut = format!("{split} --cut-after 1ms --timeout 1ms");
+    for _ in 0..2 {
+        expect(&nodes[0], &cut, 1, "n1 has 1 connection in group blue").await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "waits for the failure detector"]
+async fn allow_missing_deploys_without_a_failed_node_but_needs_a_majority() {
+    let (blue, green) = (App::start("blue", true).await, App::start("green", true).await);
+    let mut nodes = start(3, &[&blue], &[&green], SHOP).await;
+    drop(nodes.pop());
+    let split = "split shop blue=0 green=1 --wait";
+    expect(&nodes[0], &format!("{split} --timeout 1ms"), 1, "`--allow-missing`").await;
+    let allowed = format!("{split} --allow-missing --timeout 1m");
+    expect(&nodes[0], &allowed, 0, "every reachable node uses").await;
+    expect_responder(&nodes, "green").await;
+
+    drop(nodes.pop());
+    let reset = "split shop --reset --wait --allow-missing --timeout 15s";
+    expect(&nodes[0], reset, 1, "Nothing was changed").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

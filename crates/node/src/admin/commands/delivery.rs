@@ -107,6 +107,17 @@ impl OverrideDelivery {
         replies
     }
 
+    /// Removes the errors of failed and absent nodes, provided that the other nodes are a majority.
+    /// The minority side of a partition therefore never speaks for the cluster.
+    pub(crate) fn omit_missing_nodes<T>(&self, replies: &mut Vec<Reply<T>>) {
+        let unreached = self.unreached_nodes();
+        let is_missing =
+            |reply: &Reply<T>| reply.result.is_err() && unreached.contains_key(&*reply.node.0);
+        if replies.iter().filter(|&reply| is_missing(reply)).count() * 2 < replies.len() {
+            replies.retain(|reply| !is_missing(reply));
+        }
+    }
+
     /// The nodes that no query reaches, although they may be running. A node that has left is not
     /// among them, because it has closed its connections first.
     fn unreached_nodes(&self) -> Unconfirmed {

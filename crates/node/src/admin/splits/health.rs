@@ -39,9 +39,12 @@ impl SplitCommands {
         request: &SplitRequest,
     ) -> Result<SplitProgress, CommandError> {
         let (split, _) = self.plan_split(request)?;
-        self.check_groups_become_idle(&split)?;
+        let mut replies = self.cluster_health(&split).await;
+        if request.allow_missing {
+            self.delivery.omit_missing_nodes(&mut replies);
+        }
         let mut remaining = Vec::new();
-        for Reply { node, result } in self.cluster_health(&split).await {
+        for Reply { node, result } in replies {
             match result {
                 Ok(health) => {
                     remaining.extend(health.failures.iter().map(|text| format!("{node} {text}")));

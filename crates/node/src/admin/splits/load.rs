@@ -6,12 +6,17 @@ use tidegate_admin::api::commands::CommandError;
 use tidegate_admin::api::splits::{SplitProgress, SplitRequest};
 use tidegate_base::common::events::EventKind;
 use tidegate_base::common::text::phrases::pluralize;
+use tidegate_base::common::time;
 use tidegate_cluster::overrides::{IssuedSplit, Split};
 
-use super::{LOG_TARGET, SplitCommands, pool_names};
+use super::{Group, LOG_TARGET, SplitCommands, pool_names};
 use crate::change::route_table::RouteTable;
 use crate::overrides::split_overrides;
 use crate::peers::peer_calls::{PeerQuery, Reply};
+
+/// How long after a split a group counts as busy if another route uses it too. Such a group may never
+/// become idle, but the requests from before the split need time to finish.
+const SHARED_GROUP_WAIT_MS: u64 = 30_000;
 
 impl SplitCommands {
     /// Reports whether every node has applied the split, and has nothing in flight at its groups with
@@ -24,8 +29,12 @@ impl SplitCommands {
         request: &SplitRequest,
     ) -> Result<SplitProgress, CommandError> {
         let (split, _) = self.plan_split(request)?;
+        let mut replies = self.cluster_load(&split, false).await;
+        if request.allow_missing {
+            self.delivery.omit_missing_nodes(&mut replies);
+        }
         let mut remaining = Vec::new();
-        for Reply { node, result } in self.cluster_load(&split, false).await {
+        for Reply { node, result } in replies {
             let phrases = result.unwrap_or_else(|why| vec![why.to_string()]);
             remaining.extend(phrases.iter().map(|phrase| format!("{node} {phrase}")));
         }
@@ -62,16 +71,20 @@ impl SplitCommands {
     /// A phrase to display after this node's name.
     pub(crate) async fn local_load(&self, split: &Split, cut: bool) -> Result<Vec<String>, String> {
         self.await_split(&split.route, &split.weights).await?;
+        let issued = self.pool_overrides.splits_and_resets().remove(&split.route);
+        let is_recent = issued
+            .is_some_and(|issued| issued.since_ms.abs_diff(time::unix_ms()) < SHARED_GROUP_WAIT_MS);
         let mut groups = self.groups(split)?;
-        groups.retain(|group| group.next == 0);
-        if let Some(group) = groups.iter().find(|group| !group.pool.is_idle()) {
-            return Err(format!("sends other traffic to group {}", group.name));
-        }
+        groups.retain(|group| group.next == 0 && (group.pool.is_idle() || is_recent));
         // This also refreshes the counts that the pools inherit from the old processes.
         let confirmed = self.old_processes.confirm_overrides().await;
         if cut {
-            groups.iter().for_each(|group| group.pool.cut_all());
-            self.old_processes.cut_pools(pool_names(&groups)).await;
+            // The connections of the other groups may belong to other routes.
+            let idle = Vec::from_iter(groups.iter().filter(|group| group.pool.is_idle()));
+            for group in &idle {
+                group.pool.cut_all();
+            }
+            self.old_processes.cut_pools(pool_names(idle)).await;
         }
         confirmed?;
         // A worker may have selected a group just before the split, and not have counted it yet.
@@ -90,8 +103,8 @@ impl SplitCommands {
         Ok(phrases)
     }
 
-    /// Fails if a group to which `split` gives weight 0 would keep traffic from another route.
-    pub(super) fn check_groups_become_idle(&self, split: &Split) -> Result<(), CommandError> {
+    /// Warns about each of the `groups` that loses its share, but keeps traffic from another route.
+    pub(super) fn shared_group_warnings(&self, split: &Split, groups: &[Group]) -> String {
         let (plan, mut splits) = (self.node.config.plan(), self.pool_overrides.splits());
         let issued_by = self.node.name.clone();
         splits.insert(
@@ -99,21 +112,21 @@ impl SplitCommands {
             IssuedSplit { split: split.clone(), issued_by, since_ms: 0 },
         );
         let table = RouteTable::of(&split_overrides::apply(Cow::Borrowed(&*plan), &plan, &splits));
-        for group in self.groups(split).unwrap_or_default().iter().filter(|group| group.next == 0) {
+        let mut warnings = String::new();
+        for group in groups.iter().filter(|group| group.current > 0 && group.next == 0) {
             let key = &group.pool.plan().rule;
             if let Some(user) =
                 table.routes.iter().find(|route| route.active_pools().contains(&key))
             {
                 let user =
                     user.reported_name.as_deref().unwrap_or("a mirror").trim_end_matches('/');
-                return Err(CommandError::Conflict(format!(
-                    "group {} would not become idle, because {user} uses it too; move that traffic \
-                     first, or omit `--wait`",
+                warnings += &format!(
+                    "\nwarning: group {} still receives traffic, because {user} uses it too",
                     group.name
-                )));
+                );
             }
         }
-        Ok(())
+        warnings
     }
 
     async fn cluster_load(&self, split: &Split, cut: bool) -> Vec<Reply<Vec<String>>> {

@@ -113,6 +113,7 @@ impl SplitCommands {
         let groups = self.groups(&split).unwrap_or_default();
         let weights = Vec::from_iter(groups.iter().map(|group| group.next));
         warnings += cache_note(&self.node.config.plan(), &split.route, &weights);
+        warnings += &self.shared_group_warnings(&split, &groups);
         let unavailable = unavailable_groups(&groups);
         if !unavailable.is_empty() {
             message += &format!("; no backend is available in group {}", unavailable.join(", "));
