@@ -16,7 +16,7 @@ fn plan(routes: &str) -> tidegate_config::Plan {
     };
     let inline = |first: &str, second: &str| {
         format!(
-            "groups: [{{ backends: ['{first}:1'] }}, {{ backends: ['{second}:1'], weight: 0 }}]"
+            "groups: [{{ backends: ['{first}:1'], weight: 100 }}, {{ backends: ['{second}:1'], weight: 0 }}]"
         )
     };
     let mut text = format!(
