@@ -17,6 +17,8 @@ pub(crate) const DEADLINE: Duration = Duration::from_secs(3);
 pub(crate) const CONTACT_TIME: Duration = Duration::from_millis(300);
 /// How long the other peers may take after one peer has vouched for a topic.
 const GRACE: Duration = Duration::from_millis(500);
+/// Replaces `GRACE` for a peer that has not learned of this node, and would ignore its usage.
+const JOIN_GRACE: Duration = Duration::from_secs(2);
 /// Limits how long a fetch that keeps failing costs a starting node its readiness.
 const MAX_TIME_BEHIND: Duration = Duration::from_secs(30);
 const MIN_ROUND_INTERVAL: Duration = Duration::from_millis(10);
@@ -73,6 +75,8 @@ pub(crate) struct Search {
     awaited: HashSet<NodeId>,
     /// The peers whose last probe has failed. A topic that a reload has added does not wait for them.
     unreachable: HashSet<NodeId>,
+    /// The peers that have rejected a probe, and get the `JOIN_GRACE` period.
+    unaware: HashSet<NodeId>,
     absence: Absence,
 }
 
@@ -106,6 +110,7 @@ impl Search {
             changes: (0, now),
             awaited: HashSet::new(),
             unreachable: HashSet::new(),
+            unaware: HashSet::new(),
             absence: Absence::MayRun,
         }
     }
@@ -189,6 +194,9 @@ impl Search {
                     }
                 }
             }
+            (Request::Probe(peer), Response::Retry) => {
+                self.unaware.insert(peer);
+            }
             (Request::Probe(peer), Response::Unreachable) => {
                 self.awaited.remove(&peer);
                 self.unreachable.insert(peer);
@@ -210,9 +218,12 @@ impl Search {
     fn evaluate(&self, topic: &Progress, peers: &[&MemberView], now: Instant) -> TopicState {
         if let Some(vouched_at) = topic.vouched_at {
             let is_pending = |peer: &&MemberView| {
-                self.awaited.contains(&peer.node_id) && !topic.fetched.contains_key(&peer.node_id)
+                let grace = if self.unaware.contains(&peer.node_id) { JOIN_GRACE } else { GRACE };
+                now < vouched_at + grace
+                    && self.awaited.contains(&peer.node_id)
+                    && !topic.fetched.contains_key(&peer.node_id)
             };
-            if now >= vouched_at + GRACE || !peers.iter().any(is_pending) {
+            if !peers.iter().any(is_pending) {
                 return TopicState::Current;
             }
         }

@@ -18,6 +18,8 @@ enum Peer {
     /// The peer is current, but each fetch from it fails.
     FailsFetches,
     Silent,
+    /// The peer never learns of this node.
+    Unaware,
     Crashed,
 }
 
@@ -50,6 +52,7 @@ fn start(local: u8, peers: &[Peer], absence: Absence) -> Outcome {
                         Peer::Reports(state) => Response::States(TopicStates::all(state)),
                         Peer::FailsFetches => Response::States(TopicStates::all(Current)),
                         Peer::Crashed => Response::Unreachable,
+                        Peer::Unaware => Response::Retry,
                         Peer::Silent => continue,
                     }
                 }
@@ -67,13 +70,14 @@ fn start(local: u8, peers: &[Peer], absence: Absence) -> Outcome {
 #[test]
 fn peers_decide_when_the_listeners_open_and_in_which_state() {
     use Absence::{MayReturn, MayRun, Stopped};
-    use Peer::{Crashed, FailsFetches, Reports, Silent};
+    use Peer::{Crashed, FailsFetches, Reports, Silent, Unaware};
     let (at_once, deadline) = (0..100, 3000..3001);
-    let cases: [(&str, &[Peer], _, _, _); 12] = [
+    let cases: [(&str, &[Peer], _, _, _); 13] = [
         ("a healthy peer", &[Reports(Current)], MayRun, at_once.clone(), [Current; 2]),
         ("the first node", &[Reports(Alone)], MayRun, at_once.clone(), [Current; 2]),
         ("a crashed peer", &[Reports(Current), Crashed], MayRun, at_once.clone(), [Current; 2]),
         ("a hanging peer", &[Reports(Current), Silent], MayRun, 500..600, [Current; 2]),
+        ("an unaware peer", &[Reports(Current), Unaware], MayRun, 2000..2100, [Current; 2]),
         ("stopped seeds", &[], Stopped, 300..400, [Alone; 2]),
         ("stopped saved peers", &[], MayReturn, deadline.clone(), [Alone; 2]),
         ("silent seeds", &[], MayRun, deadline.clone(), [Unknown; 2]),
