@@ -126,6 +126,8 @@ async fn docs_list_every_metric_status_field_and_reason() {
 /// Adds the dotted path of each leaf field in the JSON value `view` to `out`, prefixed by `path`.
 fn collect_field_paths(path: &str, view: &Value, out: &mut BTreeSet<String>) {
     match view {
+        // The keys of this map are the names of topics.
+        Value::Object(_) if path == "gossip.topics" => drop(out.insert(path.to_owned())),
         Value::Object(children) => {
             for (name, view) in children {
                 let dot = if path.is_empty() { "" } else { "." };
