@@ -140,7 +140,7 @@ struct Site {
 /// The user of a credential.
 struct Client {
     denial: Denial,
-    /// Its name, and the last byte of its address if it can be banned.
+    /// The client's name, and the last byte of its address if it can be banned.
     number: u8,
     header: String,
 }

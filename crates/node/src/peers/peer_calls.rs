@@ -117,7 +117,7 @@ pub(crate) enum PeerQuery {
     Split { route: String, weights: Vec<u16> },
     /// The health of the groups that gain traffic. A repeated query waits for the same checks.
     CheckSplit { split: SplitQuery, is_repeated: bool },
-    /// What the groups with weight 0 still serve. With `cut`, their connections are closed first.
+    /// The remaining load of the groups with weight 0. With `cut`, their connections are closed first.
     SplitLoad { split: SplitQuery, cut: bool },
     /// The IDs of the node's routes with several groups, or null while its rules are provisional.
     SplitRoutes,

@@ -30,7 +30,7 @@ use crate::storage::registry::Item;
 
 /// A collection whose copies converge by merging records. [`Collections::add`] registers it.
 pub(crate) trait Replicated: Send + Sync + 'static {
-    /// Its JSON form is a wire format and a stored format.
+    /// The JSON form is a wire format and a stored format.
     type Record: Serialize + DeserializeOwned + Send;
 
     /// Identifies the collection in `status`, between nodes and between processes.
