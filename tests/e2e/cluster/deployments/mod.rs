@@ -100,6 +100,11 @@ fn deploy_repeatedly(count: usize) {
 fn start_cluster(groups: Groups, webhook: SocketAddr) -> TestCluster {
     let ips = [1, 2, 3].map(|number| Ipv4Addr::new(127, 0, 0, number));
     let mut cluster: TestCluster = TestCluster::without_nodes(&ips, Gossip::Encrypted, Vec::new());
+    // Listeners on different ports would count as configuration drift.
+    let port = cluster.web[0].port();
+    for address in &mut cluster.web {
+        address.set_port(port);
+    }
     let [blue, green] = groups.map(|group| group.map(|address| address.to_string()));
     let check = "health_check: { type: http, path: /healthz, interval: 500ms, timeout: 5s }";
     let mut routes = String::new();
