@@ -192,5 +192,6 @@ fn apply_renames_users_only_with_a_stated_prefix_and_a_rollback_can_undo_that() 
     apply(AUTH).expect(true, &[]);
     apply(&AUTH.replace("file:", "user_prefix: 'key#', file:")).expect(true, &[]);
     apply(AUTH).expect(false, &["`user_prefix: \"key#\"`"]);
-    site.nodes[0].run("config rollback").expect(true, &[]);
+    site.nodes[0].run("config rollback").expect(false, &["renames the users", "--restore-files"]);
+    site.nodes[0].run("config rollback 1 --restore-files").expect(true, &[]);
 }
