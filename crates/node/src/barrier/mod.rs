@@ -56,10 +56,12 @@ impl Barrier {
         Barrier { node, topics, check_absent, search }
     }
 
-    /// Returns when every topic of the current plan is settled, or at the deadline.
-    pub(crate) async fn wait(&self) {
-        self.restart(&TopicStates::default());
+    /// Returns when every topic of the current plan is settled, or at the deadline. The node
+    /// has been waiting for its peers `since` it began to select its rules.
+    pub(crate) async fn wait(&self, since: Instant) {
         let (started, plan) = (time::now(), self.node.config.plan());
+        let has_peer = self.node.peers.peer_count() > 0;
+        self.restart(&TopicStates::default(), search::start_time(since, started, has_peer));
         let needed = Vec::from_iter(self.topics.iter().filter(|topic| topic.is_needed(&plan)));
         self.run(|search, now| {
             let is_busy = needed.iter().any(|topic| topic.is_busy(now - started));
@@ -81,7 +83,7 @@ impl Barrier {
             return;
         }
         let inherited = self.node.topics.lock().clone();
-        self.restart(&inherited);
+        self.restart(&inherited, time::now());
         let (plan, mut fetches) = (self.node.config.plan(), Vec::new());
         for topic in &self.topics {
             let is_new = topic.is_needed(&plan) && !inherited.listed.contains_key(topic.name());
@@ -93,7 +95,7 @@ impl Barrier {
     }
 
     /// Starts the search from these `states`.
-    fn restart(&self, states: &TopicStates) {
+    fn restart(&self, states: &TopicStates, started: Instant) {
         let plan = self.node.config.plan();
         let has_seeds = plan.cluster.iter().any(|cluster| !cluster.peers.is_empty());
         let has_saved = self.node.cluster.iter().any(|cluster| !cluster.saved_peers().is_empty());
@@ -102,7 +104,7 @@ impl Barrier {
         let known = known.filter(|(name, state)| {
             *state != TopicState::Gathered || states.listed.contains_key(*name)
         });
-        let search = Search::new(known, has_seeds || has_saved, time::now());
+        let search = Search::new(known, has_seeds || has_saved, started);
         *self.node.topics.lock() = search.states(time::now());
         *self.search.lock() = search;
     }

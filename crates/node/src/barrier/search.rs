@@ -26,6 +26,15 @@ const MAX_ROUND_INTERVAL: Duration = Duration::from_secs(5);
 /// The number of random peers in each round of a large cluster.
 const SAMPLE_SIZE: usize = 4;
 
+/// The time from which the deadline counts. Peers that have been absent `since` an earlier wait do not
+/// get the full time again. The remainder is for checking whether they are stopped.
+pub(super) fn start_time(since: Instant, now: Instant, has_peer: bool) -> Instant {
+    match now.checked_sub(DEADLINE.saturating_sub(CONTACT_TIME)) {
+        Some(earliest) if !has_peer => since.max(earliest),
+        _ => now,
+    }
+}
+
 /// Each request must get one [`Response`].
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Request {

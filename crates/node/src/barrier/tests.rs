@@ -7,7 +7,7 @@ use tidegate_base::common::time;
 use tidegate_cluster::MemberView;
 
 use super::overrides::has_caught_up;
-use super::search::{Absence, DEADLINE, Request, Response, Search};
+use super::search::{Absence, DEADLINE, Request, Response, Search, start_time};
 use crate::fixtures::member;
 use crate::state::TopicState::{self, Alone, Behind, Current, Gathered, Unknown};
 use crate::state::TopicStates;
@@ -92,6 +92,15 @@ fn peers_decide_when_the_listeners_open_and_in_which_state() {
         assert!(opened_ms.contains(&outcome.opened_ms), "{name}: {} ms", outcome.opened_ms);
         assert_eq!(outcome.states, states, "{name}");
     }
+}
+
+#[test]
+fn absent_peers_do_not_get_the_deadline_twice() {
+    let since = time::now();
+    let now = since + DEADLINE;
+    assert_eq!(start_time(since, now, false) + DEADLINE, now + Duration::from_millis(300));
+    assert_eq!(start_time(since, now, true), now);
+    assert_eq!(start_time(since, since, false), since);
 }
 
 #[test]

@@ -2,10 +2,12 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Instant;
 
 use futures_util::future::BoxFuture;
 use tidegate_base::common::Draining;
 use tidegate_base::common::events::EventKind;
+use tidegate_base::common::time;
 use tidegate_config::Plan;
 
 use super::assemble::{Inputs, assemble};
@@ -179,17 +181,18 @@ impl Node {
     /// Starts serving the node's own rules, or the shared configuration that replaces them.
     async fn serve_first_plan(&self, run_loop: Option<&RunLoop>) -> Result<(), BootError> {
         let takeover = run_loop.and_then(|run_loop| run_loop.takeover.as_deref());
+        let since = time::now();
         let Some(replicator) = &self.changes.replicator else {
             let plan = Plan::clone(&self.plan());
-            return self.start_serving(plan, takeover).await;
+            return self.start_serving(plan, takeover, since).await;
         };
         let requires_revision = run_loop.is_some_and(|run_loop| run_loop.requires_revision);
         let plan = Box::pin(replicator.select_first_plan(requires_revision, &self.tasks)).await?;
-        let Err(error) = self.start_serving(plan, takeover).await else { return Ok(()) };
+        let Err(error) = self.start_serving(plan, takeover, since).await else { return Ok(()) };
         let Some(plan) = replicator.plan_without_revision(&error.to_string()) else {
             return Err(error);
         };
-        self.start_serving(plan, takeover).await
+        self.start_serving(plan, takeover, since).await
     }
 
     /// Applies the first plan, but accepts connections only once the node has the state of its
@@ -199,6 +202,7 @@ impl Node {
         &self,
         mut plan: Plan,
         takeover: Option<&Takeover>,
+        since: Instant,
     ) -> Result<(), BootError> {
         self.changes.files.restore_emptied_lists(&mut plan).map_err(BootError::EmptiedList)?;
         let mut listeners = self.core.listeners.lock().await;
@@ -220,7 +224,7 @@ impl Node {
             Box::pin(self.serving.usage_ids.open_at_startup(&transfers)).await;
         } else if self.core.node.cluster.is_some() {
             self.services.start(&self.tasks, Startup::Joining).await;
-            Box::pin(barrier.wait()).await;
+            Box::pin(barrier.wait(since)).await;
             self.serving.bans.publish_bans();
             Box::pin(usage_ids.open_transfers()).await;
         }
