@@ -208,7 +208,9 @@ impl Replicator {
                 let message = revision.author.as_ref().and_then(|author| author.message.as_ref());
                 let message = message.map(|text| format!("\"{text}\" ")).unwrap_or_default();
                 let (name, summary) = (&self.node.name, &revision.summary);
-                let text = format!("{name} applied {revision}: {message}{summary}");
+                let rollback =
+                    restores.map(|number| format!("rollback to {number}: ")).unwrap_or_default();
+                let text = format!("{name} applied {revision}: {rollback}{message}{summary}");
                 self.node.events.tell(EventKind::ConfigApplied, &revision, text);
                 Box::pin(self.obsolete_overrides.end_obsolete_overrides()).await;
             }
