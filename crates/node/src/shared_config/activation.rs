@@ -232,7 +232,7 @@ impl Replicator {
                     Some(staged) => self.stage(staged.payload, mode).await?,
                     None => self.stage(self.stored_payload(&revision).await?, mode).await?,
                 };
-                (Plan::clone(&staged.plan), ActiveRules::Revision(revision, staged.rules))
+                (Plan::clone(&staged.plan), ActiveRules::Revision(Box::new(revision), staged.rules))
             }
         })
     }

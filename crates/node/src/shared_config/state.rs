@@ -89,7 +89,7 @@ pub(super) enum ActiveRules {
     /// The node's own file, because the cluster has no revision.
     File,
     /// A revision.
-    Revision(Revision, Arc<SharedRules>),
+    Revision(Box<Revision>, Arc<SharedRules>),
     /// No rules are running, because the stored revision was unusable at startup.
     Nothing,
 }
