@@ -155,7 +155,7 @@ impl Successor {
         if takeover.offer.node.is_none() && self.node.cluster.is_some() {
             // A standalone node has none of the cluster's state to hand over. The previous process
             // does not wait for a long transfer.
-            let _ = timeout(2 * DEADLINE, barrier.wait()).await;
+            let _ = timeout(2 * DEADLINE, barrier.wait(time::now())).await;
             self.bans.publish_bans();
         } else {
             barrier.resume().await;
