@@ -445,7 +445,7 @@ mod tests {
             ("tidegate connections a:1", "use `--backend a:1`"),
             ("tidegate reload -c a.yaml", "takes no configuration file"),
             ("tidegate export", "`tidegate config export DIR`"),
-            ("tidegate config diff", "`tidegate apply --dry-run FILE`"),
+            ("tidegate diff", "`tidegate apply --dry-run FILE`"),
             ("tidegate watch", "`tidegate top`"),
         ] {
             let hint = hint(line);

@@ -73,7 +73,10 @@ const COMMAND_HINTS: &[(&[&str], &str)] = &[
         "use `tidegate config export DIR`; see also `certificates export` and `keys export`",
     ),
     (&["rollback", "history"], "use `tidegate config history` and `tidegate config rollback`"),
-    (&["diff"], "use `tidegate apply --dry-run FILE` to compare rules with the current revision"),
+    (
+        &["diff"],
+        "use `tidegate apply --dry-run FILE` for a file, or `tidegate config diff` for two revisions",
+    ),
     (
         &["webhook", "webhooks", "alerts"],
         "add `notify:` to the configuration, and use `tidegate notify test`",
@@ -135,9 +138,6 @@ pub(crate) fn hint(error: &clap::Error, args: &[OsString]) -> Option<String> {
         return None;
     }
     let first = args.get(1)?.to_str()?;
-    if first == "config" && args.get(2).is_some_and(|word| word == "diff") {
-        return unsupported_hint(COMMAND_HINTS, "diff");
-    }
     if first == "-s" {
         // nginx -s SIGNAL
         let advice = match args.get(2).and_then(|word| word.to_str()) {

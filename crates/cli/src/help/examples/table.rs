@@ -80,6 +80,9 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
     ("tidegate config history", &[
         ("List the revisions that can be restored", "tidegate config history"),
     ]),
+    ("tidegate config diff", &[
+        ("Compare revisions 3 and 5", "tidegate config diff 3 5"),
+    ]),
     ("tidegate config rollback", &[
         ("Undo the last apply", "tidegate config rollback"),
         ("Preview a return to revision 3", "tidegate config rollback 3 --dry-run"),
