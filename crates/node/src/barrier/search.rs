@@ -243,7 +243,8 @@ impl Search {
         }
         let state = match topic.lowest_fetched(&required) {
             Some(lowest) if !may_miss_peer => match lowest {
-                _ if required.is_empty() => TopicState::Alone,
+                _ if peers.is_empty() => TopicState::Alone,
+                _ if required.is_empty() => TopicState::Unknown,
                 // The peers of a large cluster do not gather, because that takes a query for each pair.
                 _ if fanout::is_large(peers.len()) => TopicState::Current,
                 TopicState::Behind | TopicState::Unknown => TopicState::Gathered,

@@ -142,6 +142,8 @@ fn added_topic_does_not_wait_for_a_crashed_member() {
     for response in [
         None,
         Some((Request::Probe(crashed), Response::Unreachable)),
+        // The node is not alone only because every probe has failed once.
+        Some((Request::Probe(healthy), Response::Unreachable)),
         Some((Request::Probe(healthy), Response::States(TopicStates::all(Gathered)))),
         Some((Request::Fetch(healthy, "keys", Gathered), Response::Fetched)),
     ] {
