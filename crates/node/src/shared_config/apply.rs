@@ -185,9 +185,9 @@ impl Replicator {
 
         if matches!(result, Err(Failure::InDoubt)) && !mode.dry_run {
             // The cluster can still commit this revision, and no other node records its author.
-            let (name, summary) = (&self.node.name, &revision.summary);
+            let (name, details) = (&self.node.name, describe(&revision));
             let text =
-                format!("{name} proposed {revision}, which may still be committed: {summary}");
+                format!("{name} proposed {revision}, which may still be committed: {details}");
             self.node.events.tell(EventKind::AdminRequest, &revision, text);
         }
 
@@ -205,12 +205,8 @@ impl Replicator {
             None => {
                 report.outcome = ApplyOutcome::Applied;
                 report.revision = Some(revision.number);
-                let message = revision.author.as_ref().and_then(|author| author.message.as_ref());
-                let message = message.map(|text| format!("\"{text}\" ")).unwrap_or_default();
-                let (name, summary) = (&self.node.name, &revision.summary);
-                let rollback =
-                    restores.map(|number| format!("rollback to {number}: ")).unwrap_or_default();
-                let text = format!("{name} applied {revision}: {rollback}{message}{summary}");
+                let text =
+                    format!("{} applied {revision}: {}", self.node.name, describe(&revision));
                 self.node.events.tell(EventKind::ConfigApplied, &revision, text);
                 Box::pin(self.obsolete_overrides.end_obsolete_overrides()).await;
             }
@@ -397,6 +393,14 @@ async fn normalize(bundle: Bytes) -> Result<Bytes, CommandError> {
 
 fn join_errors(first: String, second: String) -> String {
     [first, second].join("; in addition, ")
+}
+
+/// Describes `revision` for its record in the history of changes.
+fn describe(revision: &Revision) -> String {
+    let rollback = revision.restores.map(|number| format!("rollback to {number}: "));
+    let message = revision.author.as_ref().and_then(|author| author.message.as_ref());
+    let message = message.map(|text| format!("\"{text}\" ")).unwrap_or_default();
+    format!("{}{message}{}", rollback.unwrap_or_default(), revision.summary)
 }
 
 /// The files that a rollback keeps, or `None` if it restores all of them.

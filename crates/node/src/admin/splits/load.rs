@@ -52,8 +52,10 @@ impl SplitCommands {
             let problem = "has other weights; list them with `tidegate split`";
             return Err(CommandError::Conflict(format!("{} {problem}", split.route)));
         }
-        let mut message =
-            format!("the connections of the groups of {} with weight 0 are closed", split.route);
+        let mut message = format!(
+            "the connections of the groups of {} with weight 0 are closed, except in groups that other routes use",
+            split.route
+        );
         tracing::info!(target: LOG_TARGET, "command accepted: {message}");
         self.node.events.tell(EventKind::ConnectionsClosed, split.route.to_string(), &message);
         for Reply { node, result } in self.cluster_load(&split, true).await {
