@@ -88,7 +88,7 @@ fn unresponsive_peers_time_out_without_affecting_others() {
     assert_eq!(elapsed.as_secs(), RESPONSE_TIMEOUT.as_secs(), "{elapsed:?}");
     let timed_out = |node| response(node, Err(CallError::TimedOut));
     assert_eq!(responses[..2], [timed_out("n1"), timed_out("n2")]);
-    assert!(matches!(responses[2].result, Err(CallError::Failed(_))), "{responses:?}");
+    assert_eq!(responses[2], response("n3", Err(CallError::ClosedByPeer)));
     assert_eq!(responses[3], response("n4", Ok(b"who")));
     // The call leaves no state behind, and the node can serve new calls.
     fabric.heal();
