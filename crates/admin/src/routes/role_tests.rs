@@ -1,4 +1,4 @@
-//! What each token role grants, and which requests need TLS.
+//! The operations that each token role grants, and the requests that need TLS.
 
 use futures_util::FutureExt as _;
 use hyper::Request;

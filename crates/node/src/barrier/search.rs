@@ -56,7 +56,7 @@ pub(crate) enum Response {
     Unreachable,
 }
 
-/// What is known about the seeds and saved peers that are not members.
+/// The state of the seeds and saved peers that are not members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Absence {
     MayRun,
