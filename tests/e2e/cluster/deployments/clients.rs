@@ -26,6 +26,8 @@ const ROUND: usize = HTTP_ROUTES * 3;
 type Failure = Box<dyn std::error::Error>;
 /// Sends the request with this number, and returns the version that has responded.
 type Client = Box<dyn FnMut(usize) -> Result<usize, Failure>>;
+/// Creates a client of the node with this address.
+type ClientFactory = fn(SocketAddr) -> Client;
 
 /// One client of each protocol for each node.
 pub(super) struct Clients {
@@ -44,7 +46,7 @@ struct State {
 impl Clients {
     pub(super) fn start(nodes: &[SocketAddr]) -> Clients {
         let (state, mut threads) = (Arc::<State>::default(), Vec::new());
-        let protocols: [(&str, fn(SocketAddr) -> Client); 3] =
+        let protocols: [(&str, ClientFactory); 3] =
             [("HTTP", http_client), ("gRPC", grpc_client), ("WebSocket", websocket_client)];
         for &node in nodes {
             for (protocol, connect) in protocols {
