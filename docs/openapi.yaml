@@ -2623,13 +2623,14 @@ components:
 
     FloatingIp:
       type: "object"
-      required: ["acquisitions", "address", "copies", "fix", "holder", "interface", "problem", "standbys", "state", "term"]
+      required: ["acquisitions", "address", "copies", "fix", "group", "holder", "interface", "problem", "standbys", "state", "term"]
       description: "A floating IP."
       properties:
         acquisitions: {type: "integer", description: "How often the queried node has acquired the address since its process started."}
         address: {type: "string", description: "The address."}
         copies: {anyOf: [{$ref: "#/components/schemas/FloatingIpCopies"}, {type: "null"}], description: "The standbys' copies of the address's flows. It is absent if the address has no rule with `forwarding: kernel`, or if `nodes` does not list the queried node."}
         fix: {type: ["string", "null"], description: "How to fix the problem."}
+        group: {type: ["string", "null"], description: "The group with which the address moves. A group that the rules imply is named after its listen address. It is absent for an independent address."}
         holder: {type: ["string", "null"], description: "The node that holds the address, if any."}
         interface: {type: ["string", "null"], description: "The interface on the queried node; `null` if that node cannot hold the address."}
         problem: {type: ["string", "null"], description: "Why the queried node cannot hold the address, or why its hook failed."}
@@ -2777,7 +2778,7 @@ components:
       description: "`POST /api/v1/connections/kill`."
       properties:
         killed: {type: "integer", description: "Connections that were closed."}
-        unasked: {type: "integer", description: "Connections that could not be inspected in time and remain open."}
+        unasked: {type: "integer", description: "Connections that could not be reached in time and may remain open."}
 
     KilledByNode:
       type: "object"

@@ -74,7 +74,8 @@ pub fn summary(loaded: &Loaded, file: &str) -> String {
     for ip in &plan.floating_ips {
         let nodes: Vec<_> = ip.nodes.iter().map(ToString::to_string).collect();
         let nodes = if nodes.is_empty() { "any node".to_owned() } else { nodes.join(", ") };
-        let _ = writeln!(out, "floating IP {}: on {nodes}", ip.address);
+        let group = ip.group.as_ref().map(|name| format!("; group `{name}`")).unwrap_or_default();
+        let _ = writeln!(out, "floating IP {}: on {nodes}{group}", ip.address);
     }
     let listeners: usize = plan.rules.iter().map(|rule| rule.all_listeners().count()).sum();
     let cluster = match &plan.cluster {

@@ -10,11 +10,21 @@ use crate::kernel::applications::Applications;
 use crate::kernel::crowd::Crowd;
 use crate::kernel::failure::Failure;
 use crate::kernel::lab::{Lab, address};
+use crate::kernel::two_networks;
 
 const CONNECTIONS: usize = 1_000;
 const MAX_PAUSE: Duration = Duration::from_millis(1_500);
 /// The time between the two failures of a round.
 const SECOND_FAILURE_DELAY: Duration = Duration::from_secs(10);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Layout {
+    /// All hosts share one network, and the backends see the floating IP as the source.
+    OneNetwork,
+    /// The backends see the client's address, and reply through a gateway that is in a group with
+    /// the floating IP. The client and the backends have stateful firewalls.
+    TwoNetworks,
+}
 
 /// Each failure hits the current holder. A round starts when both standbys are up to date.
 #[derive(Clone, Copy, Debug)]
@@ -37,9 +47,13 @@ const ROUNDS: [Round; 7] = [
     Round::Consecutive(Failure::LinkLoss, Failure::Kill),
 ];
 
-pub(super) fn run() {
-    let mut run = Run::start();
-    for round in ROUNDS {
+pub(super) fn run(layout: Layout) {
+    let mut run = Run::start(layout);
+    let mut rounds = ROUNDS.to_vec();
+    if layout == Layout::TwoNetworks {
+        rounds.push(Round::Single(Failure::BackendLinkLoss));
+    }
+    for round in rounds {
         run.wait_for_standbys();
         let second_failure_at = Instant::now() + SECOND_FAILURE_DELAY;
         let wait = || thread::sleep(second_failure_at.saturating_duration_since(Instant::now()));
@@ -66,18 +80,27 @@ struct Run {
     crowd: Crowd,
     applications: Applications,
     lab: Lab,
+    layout: Layout,
 }
 
 impl Run {
-    fn start() -> Run {
-        let (mut lab, target) = (Lab::ethernet(3), address(V4, 5000));
+    fn start(layout: Layout) -> Run {
+        let mut lab = match layout {
+            Layout::OneNetwork => Lab::ethernet(3),
+            Layout::TwoNetworks => two_networks::lab(3, "group: db"),
+        };
+        let target = address(V4, 5000);
         let mut applications = Applications::start(&lab);
-        lab.start_floating(&[applications.rules(), vec![lab.rule("crowd", target, "")]].concat());
+        let mut rules = [applications.rules(), vec![lab.rule("crowd", target, "")]].concat();
+        if layout == Layout::TwoNetworks {
+            rules.iter_mut().for_each(|rule| *rule = two_networks::preserving(rule));
+        }
+        lab.start_floating(&rules);
         applications.connect(&lab);
         let crowd = Crowd::open(&lab.client.host(), target, CONNECTIONS);
         // Pauses from the time when the connections were being opened belong to no failure.
         assert_eq!(crowd.check().broken, 0);
-        Run { crowd, applications, lab }
+        Run { crowd, applications, lab, layout }
     }
 
     fn wait_for_standbys(&self) {
@@ -110,6 +133,9 @@ impl Run {
     }
 
     fn holder(&self) -> usize {
-        self.lab.wait_holder(V4, |_| true)
+        match self.layout {
+            Layout::OneNetwork => self.lab.wait_holder(V4, |_| true),
+            Layout::TwoNetworks => two_networks::wait_united(&self.lab),
+        }
     }
 }

@@ -14,6 +14,7 @@ mod origin;
 mod rules;
 mod runner;
 mod schedule;
+mod shortages;
 mod step;
 mod testbed;
 mod timeline;
@@ -23,7 +24,10 @@ mod zone_loss;
 use std::thread;
 use std::time::Duration;
 
+use self::kernel_flows::Layout;
 use self::schedule::Schedule;
+use self::shortages::Shortage;
+use crate::harness::disk::Disk;
 use crate::harness::{Requirement, acquire_permit, report};
 use crate::kernel::{self, applications::Applications};
 use crate::namespace::isolated;
@@ -87,9 +91,43 @@ fn replacing_a_zone_loses_no_usage() {
 #[test]
 #[ignore = "release: needs root, nftables, PostgreSQL, Redis and OpenSSH, and takes a minute"]
 fn kernel_flows_survive_every_failure() {
+    run_kernel_flows(Layout::OneNetwork);
+}
+
+#[test]
+#[ignore = "release: needs root, nftables, PostgreSQL, Redis and OpenSSH, and takes a minute"]
+fn kernel_flows_survive_every_failure_on_two_networks() {
+    run_kernel_flows(Layout::TwoNetworks);
+}
+
+fn run_kernel_flows(layout: Layout) {
     let requirements = [&kernel::REAL_TIME[..], &Applications::TOOLS];
     let Some(_permit) = acquire_permit(&requirements.concat()) else { return };
-    kernel_flows::run();
+    kernel_flows::run(layout);
+}
+
+#[test]
+#[ignore = "needs root and Pebble"]
+fn cluster_serves_while_a_node_is_short_of_descriptors() {
+    run_shortage(Shortage::Descriptors);
+}
+
+#[test]
+#[ignore = "needs root, Pebble and a loop device"]
+fn cluster_serves_while_a_node_has_a_full_disk() {
+    run_shortage(Shortage::FullDisk);
+}
+
+#[test]
+#[ignore = "needs root, Pebble and a loop device"]
+fn cluster_serves_while_a_node_has_a_stalled_disk() {
+    run_shortage(Shortage::StalledDisk);
+}
+
+fn run_shortage(shortage: Shortage) {
+    let tools = [Requirement::Tool("pebble", "pebble"), Requirement::Tool("prlimit", "util-linux")];
+    let Some(_permit) = acquire_permit(&[&Disk::STALLABLE[..], &tools].concat()) else { return };
+    isolated(|| shortages::run(shortage));
 }
 
 fn setting(name: &str) -> Option<u64> {

@@ -42,7 +42,9 @@ pub(crate) fn start_postgresql(bin_dir: &Path, address: SocketAddr) -> (Server, 
     let mut initdb = unprivileged_command(bin_dir.join("initdb"), data.path());
     initdb.args(["-D", &path, "--no-sync", "--auth=trust", "--username=postgres"]);
     run(&mut initdb, Duration::from_secs(60));
-    let access = "host all guest samenet scram-sha-256\nhost all all samenet trust\n";
+    // The last line admits the kernel lab's client if its address is preserved.
+    let access = "host all guest samenet scram-sha-256\nhost all all samenet trust\n\
+                  host all all 10.0.0.0/24 trust\n";
     fs::write(data.path().join("pg_hba.conf"), access).unwrap();
     let mut postgres = unprivileged_command(bin_dir.join("postgres"), data.path());
     let (ip, port) = (address.ip().to_string(), address.port().to_string());

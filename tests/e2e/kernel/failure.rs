@@ -8,6 +8,8 @@ pub(crate) enum Failure {
     /// `kill -9` of the node. Its host keeps running.
     Kill,
     LinkLoss,
+    /// The loss of the link to the backends' network, in a lab that has one.
+    BackendLinkLoss,
     /// `tidegate ips move` to the next node.
     Move,
     /// SIGTERM.
@@ -21,6 +23,9 @@ impl Failure {
         match self {
             Failure::Kill => lab.kill(holder),
             Failure::LinkLoss => lab.switch.ip(&format!("link set port{holder} down")),
+            Failure::BackendLinkLoss => {
+                lab.switch.ip(&format!("link set inner{} down", holder + 1))
+            }
             Failure::Move => {
                 let next = (holder + 1) % lab.nodes.len();
                 for address in [V4, V6] {
@@ -45,6 +50,9 @@ impl Failure {
                 lab.restart(former_holder);
             }
             Failure::LinkLoss => lab.switch.ip(&format!("link set port{former_holder} up")),
+            Failure::BackendLinkLoss => {
+                lab.switch.ip(&format!("link set inner{} up", former_holder + 1))
+            }
             Failure::Move | Failure::Upgrade => {}
         }
     }

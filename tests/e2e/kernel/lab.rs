@@ -33,6 +33,9 @@ pub(crate) struct Lab {
     pub(crate) backends: Vec<Backend>,
     /// Additional top-level lines of each node's configuration.
     pub(crate) settings: String,
+    /// Replaces the default entries of `floating_ips`. The HTTP rule then listens only on [`V4`]
+    /// and [`V6`], so that further addresses have no listener.
+    pub(crate) floating_ips: Option<String>,
     has_floating_ips: bool,
 }
 
@@ -82,7 +85,14 @@ impl Lab {
             host.set_sysctl("netfilter/nf_conntrack_acct", "1");
         }
         let successors = BTreeMap::new();
-        Lab { successors, site, backends, settings: String::new(), has_floating_ips: false }
+        Lab {
+            successors,
+            site,
+            backends,
+            settings: String::new(),
+            floating_ips: None,
+            has_floating_ips: false,
+        }
     }
 
     /// Returns a kernel rule with both backends. `extra` contains further keys in flow style.
@@ -98,7 +108,11 @@ impl Lab {
     pub(crate) fn config(&self, index: usize, rules: &[String]) -> String {
         let nodes = format!("nodes: {:?}", self.node_names());
         let ips = format!("{{ address: {V4}, {nodes} }}, {{ address: '{V6}', {nodes} }}");
+        let ips = self.floating_ips.clone().unwrap_or(ips);
         let mut config = self.site.config(index, if self.has_floating_ips { &ips } else { "" });
+        if self.floating_ips.is_some() {
+            config = config.replace("'[::]:80'", &format!("['{V4}:80', '[{V6}]:80']"));
+        }
         if self.hosts.len() == 1 && !self.has_floating_ips {
             config.truncate(config.find("cluster:").unwrap());
         }

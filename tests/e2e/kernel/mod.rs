@@ -6,9 +6,11 @@ mod backend;
 mod connection;
 pub(crate) mod crowd;
 mod cuts;
+mod datagrams;
 mod doctor;
 pub(crate) mod failure;
 mod firewall;
+mod groups;
 pub(crate) mod lab;
 mod lifecycle;
 mod nftables;
@@ -16,8 +18,10 @@ mod overload;
 mod parity;
 mod reporting;
 mod requirements;
+mod resets;
 mod survival;
 mod traffic;
+pub(crate) mod two_networks;
 
 use crate::harness::Requirement;
 

@@ -18,6 +18,10 @@ pub struct FloatingIps {
 pub struct FloatingIp {
     /// The address.
     pub address: IpAddr,
+    /// The group with which the address moves. A group that the rules imply is named after its
+    /// listen address. It is absent for an independent address.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub group: Option<String>,
     /// The node that holds the address, if any.
     pub holder: Option<String>,
     /// A number that increases with each move.

@@ -14,6 +14,10 @@ pub fn render_floating_ips(view: &FloatingIps, width: Width) -> String {
     }
     let has_copies = view.ips.iter().any(|ip| ip.copies.is_some());
     let mut columns = vec!["ADDRESS", "HOLDER", "STANDBY", ">TERM", "THIS NODE", "INTERFACE"];
+    let has_groups = view.ips.iter().any(|ip| ip.group.is_some());
+    if has_groups {
+        columns.push("GROUP");
+    }
     if has_copies {
         columns.extend([">FLOWS", "COPIES"]);
     }
@@ -33,6 +37,9 @@ pub fn render_floating_ips(view: &FloatingIps, width: Width) -> String {
             state.to_owned(),
             ip.interface.clone().unwrap_or_else(|| "-".to_owned()),
         ];
+        if has_groups {
+            row.push(ip.group.clone().unwrap_or_else(|| "-".to_owned()));
+        }
         if has_copies {
             row.extend(copy_cells(ip));
         }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   peers ◀─ heartbeats ─▶ protocol ─▶ FloatingIps ◀─▶ node: leases, announcements, hooks
-//!                                      (one Election per address)
+//!                                      (one Election per address, coupled in groups)
 //! ```
 //!
 //! The elections do not use SWIM's failure detection, which takes seconds. They also need no
@@ -17,6 +17,11 @@ mod coverage;
 mod coverage_tests;
 mod detours;
 mod election;
+#[cfg(test)]
+mod group_simulation;
+#[cfg(test)]
+mod group_tests;
+mod groups;
 mod link_report;
 #[cfg(test)]
 mod partial_failure_tests;
@@ -34,9 +39,10 @@ mod tests;
 pub use self::connectivity::Observation;
 pub use self::coverage::Pools;
 pub use self::election::HEARTBEAT_INTERVAL;
+pub use self::groups::{Group, Topology};
 pub use self::link_report::{LINK_REPORT_LENGTH, LinkReport};
 pub use self::plan::FloatingIpPlan;
 pub(crate) use self::protocol::FloatingIpProtocol;
-pub use self::shared::{ElectionView, FloatingIps, Hosts, Successor};
+pub use self::shared::{ElectionView, FloatingIps, Hosts, Rating, Successor};
 pub use self::tenure::{Cause, Holding, MoveError, SavedElection};
 pub use crate::wire::records::{Fitness, MAX_FLOATING_IPS};

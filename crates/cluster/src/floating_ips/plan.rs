@@ -10,6 +10,8 @@ use tidegate_base::common::{NodeName, stable_hash};
 pub struct FloatingIpPlan {
     /// The address.
     pub address: IpAddr,
+    /// Addresses with the same group name move together.
+    pub group: Option<String>,
     /// `None` selects the interface whose network contains the address.
     pub interface: Option<String>,
     /// The candidates, in order of preference. If the list is empty, every node is a candidate.
@@ -32,6 +34,18 @@ impl FloatingIpPlan {
         let index = aliases(node)
             .find_map(|alias| self.nodes.iter().position(|listed| &*listed.0 == alias))?;
         Some(u32::MAX - index as u32)
+    }
+
+    /// Whether both entries name the same group.
+    pub fn shares_group_with(&self, other: &FloatingIpPlan) -> bool {
+        self.group.is_some() && self.group == other.group
+    }
+
+    /// Whether any node may hold all of `plans`.
+    pub fn have_common_node(plans: &[&FloatingIpPlan]) -> bool {
+        let mut listed = plans.iter().flat_map(|plan| &plan.nodes).peekable();
+        listed.peek().is_none()
+            || listed.any(|node| plans.iter().all(|plan| plan.priority(node).is_some()))
     }
 }
 

@@ -173,7 +173,7 @@ impl FloatingIpProtocol {
         let alive = peers().filter(|row| row.state == MemberState::Alive).count();
         let known = peers().filter(|row| row.state != MemberState::Left).count();
         state.elections.values_mut().for_each(|election| election.members = (alive, known));
-        let turn = state.elections.values_mut().filter_map(|election| election.poll(now)).min();
+        let turn = state.poll_elections(now);
         let holdings: Vec<_> = state
             .elections
             .values()

@@ -15,7 +15,8 @@ use tokio::sync::Notify;
 use super::connectivity::Observation;
 use super::coverage::Pools;
 use super::detours::Detours;
-use super::election::Election;
+use super::election::{Election, poll_group};
+use super::groups::{self, Group, Topology};
 use super::link_report::LinkReport;
 use super::plan::{FloatingIpPlan, aliases};
 use super::tenure::{Cause, Holding, MoveError, SavedElection};
@@ -75,6 +76,17 @@ pub struct ElectionView {
     pub expects_reroute: bool,
 }
 
+/// How well this node can serve one address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Rating {
+    /// The floating IP.
+    pub address: IpAddr,
+    /// This node's fitness for the address.
+    pub fitness: Fitness,
+    /// The number of pools behind the address in which this node reaches no backend.
+    pub unreachable_pools: u16,
+}
+
 /// Hosts in the networks of the floating IPs, which nodes probe to test their connectivity.
 #[derive(Clone, Debug, Default)]
 pub struct Hosts {
@@ -98,6 +110,10 @@ pub(super) struct State {
     /// This node, and the signal that wakes its gossip agent. `None` outside a cluster.
     agent: Option<(NodeId, NodeName, Arc<Notify>)>,
     pub(super) elections: BTreeMap<IpAddr, Election>,
+    plans: Vec<FloatingIpPlan>,
+    topology: Topology,
+    /// Follows from `plans` and `topology`.
+    groups: Arc<[Group]>,
     /// The peers that have sent a heartbeat.
     pub(super) senders: BTreeMap<NodeId, Sender>,
     pub(super) is_upgrading: bool,
@@ -132,6 +148,26 @@ pub(super) struct Sender {
 }
 
 impl State {
+    /// Advances the elections. Returns the earliest time at which this node may claim an address.
+    pub(super) fn poll_elections(&mut self, now: Instant) -> Option<Instant> {
+        let turns = self
+            .groups
+            .iter()
+            .filter_map(|group| poll_group(now, &mut members(&mut self.elections, group)));
+        turns.min()
+    }
+
+    /// Forms the groups, and gives this node one priority for all addresses of a group.
+    fn regroup(&mut self) {
+        self.groups = groups::form(&self.plans, &self.topology).into();
+        let Some((_, name, _)) = &self.agent else { return };
+        for group in self.groups.iter() {
+            for election in members(&mut self.elections, group) {
+                election.configure(group.preference.priority(name).unwrap_or(0), group.preempt);
+            }
+        }
+    }
+
     /// Returns the payloads of a new heartbeat.
     pub(super) fn next_heartbeat(&mut self, now: Instant) -> Vec<Vec<u8>> {
         self.seq += 1;
@@ -153,6 +189,20 @@ impl State {
     }
 }
 
+/// Returns the elections of `group`, in its order.
+fn members<'a>(
+    elections: &'a mut BTreeMap<IpAddr, Election>,
+    group: &Group,
+) -> Vec<&'a mut Election> {
+    let mut members = BTreeMap::new();
+    for (address, election) in elections {
+        if let Some(position) = group.addresses.iter().position(|member| member == address) {
+            members.insert(position, election);
+        }
+    }
+    members.into_values().collect()
+}
+
 impl FloatingIps {
     /// Connects the elections to the gossip agent, which `waker` wakes.
     pub fn attach(&self, node: NodeId, name: NodeName, waker: Arc<Notify>) {
@@ -162,14 +212,35 @@ impl FloatingIps {
     /// Sets the addresses. An address that stays configured keeps its election.
     pub fn configure(&self, now: Instant, plans: &[FloatingIpPlan]) {
         self.update(|state| {
-            let Some((node, name, _)) = &state.agent else { return };
+            let Some((node, ..)) = &state.agent else { return };
             state.elections.retain(|address, _| plans.iter().any(|plan| plan.address == *address));
             for plan in plans {
                 let election = state.elections.entry(plan.address);
-                let election = election.or_insert_with(|| Election::new(plan.address, *node, now));
-                election.configure(plan.priority(name).unwrap_or(0), plan.preempt);
+                election.or_insert_with(|| Election::new(plan.address, *node, now));
             }
+            state.plans = plans.to_vec();
+            state.regroup();
         });
+    }
+
+    /// Sets the gateways, which form groups with their listen addresses.
+    pub fn set_topology(&self, topology: Topology) {
+        let mut state = self.state.lock();
+        if state.topology != topology {
+            state.topology = topology;
+            state.regroup();
+            self.wake_agent(&state);
+        }
+    }
+
+    /// Returns the groups. Each address is in exactly one.
+    pub fn groups(&self) -> Arc<[Group]> {
+        Arc::clone(&self.state.lock().groups)
+    }
+
+    /// Returns the group that contains `address`.
+    pub fn group_of(&self, address: IpAddr) -> Option<Group> {
+        self.groups().iter().find(|group| group.addresses.contains(&address)).cloned()
     }
 
     /// Whether this node has any floating IP.
@@ -177,20 +248,17 @@ impl FloatingIps {
         !self.state.lock().elections.is_empty()
     }
 
-    /// Sets how well this node can serve `address`.
-    pub fn set_fitness(
-        &self,
-        now: Instant,
-        address: IpAddr,
-        fitness: Fitness,
-        unreachable_pools: u16,
-    ) {
+    /// Sets how well this node can serve some addresses. Peers receive all `ratings` in the same
+    /// heartbeat, so that the addresses of a group move at the same time.
+    pub fn set_fitness(&self, now: Instant, ratings: &[Rating]) {
         let mut state = self.state.lock();
-        let Some(election) = state.elections.get_mut(&address) else { return };
-        election.unreachable_pools = unreachable_pools;
-        if election.row(now).fitness != fitness {
-            election.set_fitness(now, fitness);
-            self.wake_agent(&state);
+        for rating in ratings {
+            let Some(election) = state.elections.get_mut(&rating.address) else { continue };
+            election.unreachable_pools = rating.unreachable_pools;
+            if election.row(now).fitness != rating.fitness {
+                election.set_fitness(now, rating.fitness);
+                self.wake_agent(&state);
+            }
         }
     }
 
@@ -311,17 +379,27 @@ impl FloatingIps {
         matches.all(|other| other == first).then(|| first.clone())
     }
 
-    /// Starts handing `address` over to the node named `target`.
+    /// Starts handing `address` over to the node named `target`, together with the other addresses
+    /// of its group that this node holds.
     ///
     /// # Errors
-    /// This node is not the holder, or the target cannot take the address.
+    /// This node is not the holder, or the target cannot take one of the addresses.
     pub fn move_to(&self, now: Instant, address: IpAddr, target: &str) -> Result<(), MoveError> {
+        let group = self.group_of(address).ok_or(MoveError::NotHolder)?;
         self.update(|state| {
-            let election = state.elections.get_mut(&address).ok_or(MoveError::NotHolder)?;
+            state
+                .elections
+                .get(&address)
+                .and_then(Election::holding)
+                .ok_or(MoveError::NotHolder)?;
             // A node without `state_dir` has a new ID after each restart.
             let named = state.senders.values().filter(|sender| &*sender.name.0 == target);
             let target = named.max_by_key(|sender| sender.heard_at);
-            election.move_to(now, target.ok_or(MoveError::NotCandidate)?.actor.node)
+            let target = target.ok_or(MoveError::NotCandidate)?.actor.node;
+            let mut held = members(&mut state.elections, &group);
+            held.retain(|election| election.holding().is_some());
+            held.iter().try_for_each(|election| election.check_target(now, target))?;
+            held.into_iter().try_for_each(|election| election.move_to(now, target))
         })
     }
 
@@ -348,9 +426,25 @@ impl FloatingIps {
         });
     }
 
+    /// Whether this node has been elected for any of `addresses`.
+    pub fn holds_any(&self, addresses: &[IpAddr]) -> bool {
+        let state = self.state.lock();
+        let mut elections = addresses.iter().filter_map(|address| state.elections.get(address));
+        elections.any(|election| election.holding().is_some())
+    }
+
     /// Returns the state of the election for `address`.
     pub fn view(&self, now: Instant, address: IpAddr) -> Option<ElectionView> {
+        Self::view_of(&self.state.lock(), now, address)
+    }
+
+    /// Returns the states of several elections at one moment, or `None` if one does not exist.
+    pub fn views(&self, now: Instant, addresses: &[IpAddr]) -> Option<Vec<ElectionView>> {
         let state = self.state.lock();
+        addresses.iter().map(|address| Self::view_of(&state, now, *address)).collect()
+    }
+
+    fn view_of(state: &State, now: Instant, address: IpAddr) -> Option<ElectionView> {
         let election = state.elections.get(&address)?;
         let (local, local_name, _) = state.agent.as_ref()?;
         let name = |node: NodeId| {

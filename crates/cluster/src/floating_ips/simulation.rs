@@ -11,7 +11,7 @@ use super::election::{Election, HEARTBEAT_INTERVAL, STANDBY_INTERVAL, TAKEOVER_T
 use super::link_report::LinkReport;
 use crate::wire::records::{Condition, Fitness, HeartbeatRow, PoolReport};
 
-const STEP: Duration = Duration::from_millis(10);
+pub(super) const STEP: Duration = Duration::from_millis(10);
 
 type Message = (HeartbeatRow, Option<Condition>);
 
@@ -67,6 +67,12 @@ pub(super) enum Failure {
     Detached,
 }
 
+impl SimNode {
+    fn heartbeat(&self, now: Instant) -> Message {
+        (self.election.row(now), Some(self.election.condition(now)))
+    }
+}
+
 pub(super) fn id(index: usize) -> NodeId {
     NodeId(index as u64 + 1)
 }
@@ -83,7 +89,15 @@ impl Simulation {
         preempt: bool,
         has_icmp: bool,
     ) -> Simulation {
-        let now = time::now();
+        let mut simulation = Simulation::new(time::now(), seed, count, preempt);
+        simulation.has_icmp = has_icmp;
+        simulation.run(1500);
+        assert_eq!((simulation.holders(), simulation.claims), (vec![0], 1), "seed {seed}");
+        simulation
+    }
+
+    /// Creates `count` ready nodes, of which none holds the address yet.
+    pub(super) fn new(now: Instant, seed: u64, count: usize, preempt: bool) -> Simulation {
         let node = |index| {
             let mut election = Election::new([10, 0, 0, 100].into(), id(index), now);
             election.configure(100 - index as u32, preempt);
@@ -99,20 +113,17 @@ impl Simulation {
                 reports: Vec::new(),
             }
         };
-        let mut simulation = Simulation {
+        Simulation {
             now,
             rng: StdRng::seed_from_u64(seed),
             nodes: (0..count).map(node).collect(),
             loss: 0.0,
             timeout: TAKEOVER_TIMEOUT,
-            has_icmp,
+            has_icmp: true,
             claims: 0,
             blocked: Vec::new(),
             in_flight: Vec::new(),
-        };
-        simulation.run(1500);
-        assert_eq!((simulation.holders(), simulation.claims), (vec![0], 1), "seed {seed}");
-        simulation
+        }
     }
 
     /// Returns the running nodes that hold the address.
@@ -150,7 +161,7 @@ impl Simulation {
         }
     }
 
-    fn probe(&mut self, index: usize) {
+    pub(super) fn probe(&mut self, index: usize) {
         let (now, side) = (self.now, self.nodes[index].side);
         let is_sent = |must_send: fn(&Election, Instant) -> bool| {
             self.nodes.iter().enumerate().any(|(sender, node)| {
@@ -187,7 +198,7 @@ impl Simulation {
     }
 
     /// Reads the reports that a node has received, and broadcasts its own if that is due.
-    fn exchange_reports(&mut self, index: usize) {
+    pub(super) fn exchange_reports(&mut self, index: usize) {
         let (now, node) = (self.now, &mut self.nodes[index]);
         for report in node.reports.drain(..) {
             node.election.receive_link_report(now, report);
@@ -208,13 +219,21 @@ impl Simulation {
     }
 
     fn run_node(&mut self, index: usize) {
-        let (now, node) = (self.now, &mut self.nodes[index]);
-        let term = |node: &SimNode| node.election.holding().map(|holding| holding.first_term);
-        let previous_term = term(node);
+        let previous = self.tenure(index);
         // The timer may fire before or after the queued heartbeats are read.
         if self.rng.random() {
-            node.election.poll(now);
+            self.nodes[index].election.poll(self.now);
         }
+        self.receive_heartbeats(index);
+        self.nodes[index].election.poll(self.now);
+        self.count_claim(index, previous);
+        if self.is_heartbeat_due(index) {
+            self.send_heartbeat(index);
+        }
+    }
+
+    pub(super) fn receive_heartbeats(&mut self, index: usize) {
+        let (now, node) = (self.now, &mut self.nodes[index]);
         for (_, from, _, row, report) in
             self.in_flight.extract_if(.., |m| m.2 == index && m.0 <= now)
         {
@@ -224,14 +243,29 @@ impl Simulation {
                 node.election.receive_pools(now, id(from), &report);
             }
         }
-        node.election.poll(now);
-        self.claims += usize::from(term(node).is_some() && term(node) != previous_term);
+    }
 
-        let row = (node.election.row(now), Some(node.election.condition(now)));
+    /// Returns the first term of a node's tenure, if it holds the address.
+    pub(super) fn tenure(&self, index: usize) -> Option<u32> {
+        self.nodes[index].election.holding().map(|holding| holding.first_term)
+    }
+
+    /// Counts a claim if the node has started another tenure than `previous`.
+    pub(super) fn count_claim(&mut self, index: usize, previous: Option<u32>) {
+        let tenure = self.tenure(index);
+        self.claims += usize::from(tenure.is_some() && tenure != previous);
+    }
+
+    pub(super) fn is_heartbeat_due(&self, index: usize) -> bool {
+        let (now, node) = (self.now, &self.nodes[index]);
+        let row = node.heartbeat(now);
         let interval = if row.0.holds { HEARTBEAT_INTERVAL } else { STANDBY_INTERVAL };
-        if node.sent.is_some_and(|(at, sent)| sent == row && now < at + interval) {
-            return;
-        }
+        node.sent.is_none_or(|(at, sent)| sent != row || now >= at + interval)
+    }
+
+    pub(super) fn send_heartbeat(&mut self, index: usize) {
+        let (now, node) = (self.now, &mut self.nodes[index]);
+        let row = node.heartbeat(now);
         node.sent = Some((now, row));
         let report = node.election.coverage.report(0, row.0.address);
         if matches!(node.failure, Some(Failure::Output | Failure::Mute)) {

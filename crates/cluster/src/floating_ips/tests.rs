@@ -212,6 +212,7 @@ fn restored_election_keeps_its_term_and_a_restored_standby_waits() {
 fn addresses_are_spread_evenly_unless_nodes_are_listed() {
     let plan = |host: u8, nodes: &[&str]| FloatingIpPlan {
         address: [10, 0, 0, host].into(),
+        group: None,
         interface: None,
         nodes: nodes.iter().map(|name| (*name).into()).collect(),
         preempt: false,

@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidegate_cluster::floating_ips::{Fitness, FloatingIpPlan};
+use tidegate_cluster::floating_ips::{Fitness, FloatingIpPlan, Rating};
 use tidegate_cluster::machine::Input;
 
 use crate::fabric::{Fabric, LAN};
@@ -22,6 +22,7 @@ fn start(candidates: usize) -> Fabric {
     let mut fabric = fabric.with_nodes(3);
     let plans = [FloatingIpPlan {
         address: ADDRESS,
+        group: None,
         interface: None,
         nodes: vec!["n0".into(), "n1".into(), "n2".into()],
         preempt: false,
@@ -31,12 +32,16 @@ fn start(candidates: usize) -> Fabric {
         let elections = &fabric.hosts[host].floating_ips;
         elections.attach(fabric.machine(host).identity().actor.node, name.clone(), Arc::default());
         elections.configure(fabric.now, &plans);
-        elections.set_fitness(fabric.now, ADDRESS, Fitness::Ready, 0);
+        elections.set_fitness(fabric.now, &rating(Fitness::Ready));
         fabric.input(host, Input::Urgent);
     }
     fabric.run(3 * SECOND);
     assert_eq!(terms(&fabric), [Some(1), None, None]);
     fabric
+}
+
+fn rating(fitness: Fitness) -> [Rating; 1] {
+    [Rating { address: ADDRESS, fitness, unreachable_pools: 0 }]
 }
 
 /// Returns the term in which each node holds the address. Any takeover raises the term.
@@ -77,7 +82,7 @@ fn holder_hands_over_across_a_broken_link() {
     let mut fabric = start(3);
     fabric.partition(&[0], &[1]);
     fabric.run(2 * SECOND);
-    fabric.hosts[0].floating_ips.set_fitness(fabric.now, ADDRESS, Fitness::Leaving, 0);
+    fabric.hosts[0].floating_ips.set_fitness(fabric.now, &rating(Fitness::Leaving));
     fabric.input(0, Input::Urgent);
     fabric.run(Duration::from_millis(100));
     assert_eq!(terms(&fabric), [None, Some(2), None]);

@@ -8,6 +8,9 @@ use crate::error::{Problem, quote};
 section! {
     struct FloatingIp {
         address: Option<Scalar<IpAddr>> => required(Text(any::<IpAddr>));
+        /// Skipped if unset, so that the digest of other entries equals that of 0.8.0.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        group: Option<String> => optional(IDENTIFIER);
         interface: Option<String> => optional(Text(interface_name)).node_specific();
         nodes: Items<String> => optional(OneOrMore(&NAME));
         preempt: bool => optional(Bool);

@@ -42,6 +42,11 @@ fn invalid_entries_are_rejected() {
         ("{ address: 10.0.0.9, interface: 'eth0:1' }", "is not an interface name"),
         ("{ address: 10.0.0.9, nodes: [a, b, a] }", "lists `a` twice"),
         ("{ interface: eth0 }", "address"),
+        ("{ address: 10.0.0.9, group: 'a b' }", "is not a valid name"),
+        (
+            "{ address: 10.0.0.8, group: db, nodes: a }, { address: 10.0.0.9, group: db, nodes: b }",
+            "lists no node that may hold the other addresses of group `db`",
+        ),
         (&too_many.join(", "), "list at most 24"),
     ] {
         let errors = load_with_keys(entries).err().map(|errors| errors.to_string());
@@ -65,4 +70,14 @@ fn digest_covers_the_election_but_not_the_interface() {
         |keys| load_with_keys(&format!("{{ address: 10.0.0.9, {keys} }}")).unwrap().plan.digest;
     assert_eq!(digest("interface: eth0"), digest("interface: ens3"));
     assert_ne!(digest("nodes: [a, b]"), digest("nodes: [b, a]"));
+    assert_ne!(digest("group: a"), digest("group: b"));
+}
+
+#[test]
+fn entries_of_a_group_need_only_one_common_node() {
+    let entries = "{ address: 10.0.0.7, group: db, nodes: [a, b] }, \
+                   { address: 10.0.0.8, group: db }, \
+                   { address: 10.0.0.9, group: db, nodes: ['b:9090', c] }";
+    let plans = load_with_keys(entries).unwrap().plan.node.floating_ips.clone();
+    assert!(plans.iter().all(|plan| plan.group.as_deref() == Some("db")));
 }

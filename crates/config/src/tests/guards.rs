@@ -101,7 +101,7 @@ tracing tracing.endpoint tracing.protocol tracing.headers tracing.timeout tracin
 tracing.tls.enabled tracing.tls.server_name tracing.tls.cert tracing.tls.key tracing.tls.insecure_skip_verify
 notify notify.format notify.after notify.cluster_name
 notify.tls.enabled notify.tls.server_name notify.tls.cert notify.tls.key notify.tls.insecure_skip_verify
-floating_ips floating_ips.interface floating_ips.nodes floating_ips.preempt floating_ips.on_change
+floating_ips floating_ips.group floating_ips.interface floating_ips.nodes floating_ips.preempt floating_ips.on_change
 cluster cluster.enabled cluster.bind_addr cluster.sync_addr cluster.cache_addr cluster.peers cluster.node_name
 cluster.advertise_addr cluster.forget_after cluster.label cluster.probe_all_below cluster.shared_config cluster.traffic_cap cluster.insecure
 cluster.profile cluster.accept_plaintext_until cluster.ready_when_locked_out

@@ -50,9 +50,29 @@ pub(super) fn plans(file: &File, diagnostics: &mut Diagnostics<'_>) -> Vec<Float
                 hint,
             );
         }
+        check_group(&plan, &plans, &field, diagnostics);
         plans.push(plan);
     }
     plans
+}
+
+/// Reports an entry whose `nodes` leave its group without a node that may hold all addresses.
+fn check_group(
+    plan: &FloatingIpPlan,
+    earlier: &[FloatingIpPlan],
+    field: &str,
+    diagnostics: &mut Diagnostics<'_>,
+) {
+    let Some(group) = &plan.group else { return };
+    let mut members: Vec<_> =
+        earlier.iter().filter(|other| other.shares_group_with(plan)).collect();
+    let was_valid = FloatingIpPlan::have_common_node(&members);
+    members.push(plan);
+    if was_valid && !FloatingIpPlan::have_common_node(&members) {
+        let message = format!("lists no node that may hold the other addresses of group `{group}`");
+        let hint = "list the same nodes for each address of the group, or list them only once";
+        diagnostics.error(&format!("{field}.nodes"), message, hint);
+    }
 }
 
 /// Builds the plan of the entry at `field`. Returns `None` if the schema check rejected its
@@ -70,6 +90,7 @@ fn plan(
     let on_change = item.on_change.as_ref().map(|path| hook_path(path, field, diagnostics));
     Some(FloatingIpPlan {
         address: item.address.as_ref()?.0,
+        group: item.group.clone(),
         interface: item.interface.clone(),
         nodes: nodes.iter().map(|name| name.as_str().into()).collect(),
         preempt: item.preempt,

@@ -11,6 +11,8 @@ from network import (
     BACKEND,
     BACKEND_PORT,
     CLIENT,
+    GATEWAY,
+    INNER_BACKEND,
     NODE,
     STANDBY,
     attempt,
@@ -24,6 +26,7 @@ from network import (
 )
 
 CONFIG = Path("/etc/tidegate/lb.yaml")
+STANDBY_CONFIG = Path("/etc/tidegate/standby.yaml")
 DROP_INS = "/etc/systemd/system/tidegate.service.d"
 DOCTOR_CHECKS = ("kernel_forwarding", "kernel_firewall", "connection_tracking")
 FLOATING_IP = v4(100)
@@ -175,10 +178,7 @@ def init_grants_the_privileges():
 
 
 def connection_survives_moves_of_the_floating_ip():
-    config = CONFIG.read_text().replace(f"{v4(NODE)}:9090", f"{v4(STANDBY)}:9090").replace("peers: []", f'peers: ["{v4(NODE)}:9090"]')
-    Path("/etc/tidegate/standby.yaml").write_text(config.replace('"lb1"', '"lb2"').replace("/var/lib/tidegate", "/root/state"))
-    shell("""ip netns exec standby sysctl -w net.ipv4.ip_forward=1 net.netfilter.nf_conntrack_acct=1
-        systemd-run --unit standby --property NetworkNamespacePath=/run/netns/standby tidegate run /etc/tidegate/standby.yaml""")
+    start_standby()
     try:
         with connect(FLOATING_IP, PORT) as client:
             assert exchange(client) == FLOATING_IP
@@ -189,6 +189,36 @@ def connection_survives_moves_of_the_floating_ip():
             network.assert_in_kernel(client)
     finally:
         shell("systemctl stop standby")
+
+
+def group_keeps_a_preserved_connection_between_stateful_firewalls() -> None:
+    network.create_inner_network()
+    config = CONFIG.read_text().replace(BACKEND_V4, f"{INNER_BACKEND}:{BACKEND_PORT}")
+    config = config.replace("    forwarding: kernel\n", "    forwarding: kernel\n    preserve_client_ip: true\n")
+    group = f"- {{ address: {FLOATING_IP}, group: db }}\n  - {{ address: {GATEWAY}, group: db }}"
+    CONFIG.write_text(config.replace(f'- address: "{FLOATING_IP}"', group))
+    shell("systemctl reload tidegate")
+    start_standby()
+    try:
+        wait_until("the group is served", lambda: is_served(FLOATING_IP, PORT))
+        with connect(FLOATING_IP, PORT) as client:
+            # Each failure hits the holder. A lost link returns after the takeover.
+            for failure, repair in [
+                ("tidegate ips move {gateway} lb{standby}", "true"),
+                ("ip -n switch link set port{holder} down", "ip -n switch link set port{holder} up"),
+                ("ip -n switch link set inner{holder} down", "ip -n switch link set inner{holder} up"),
+                ("systemctl kill --signal KILL {unit}", "true"),
+            ]:
+                holder = wait_until("the standby has the flow", holder_with_current_standby)
+                standby = NODE + STANDBY - holder
+                names = {"gateway": GATEWAY, "holder": holder, "standby": standby, "unit": "tidegate" if holder == NODE else "standby"}
+                shell(failure.format(**names))
+                wait_until(f"the group moves after `{failure}`", lambda standby=standby: group_holder() == standby)
+                assert exchange(client) == v4(CLIENT)
+                shell(repair.format(**names))
+    finally:
+        attempt("systemctl stop standby")
+        wait_until("the packaged node runs", lambda: attempt("systemctl is-active tidegate").returncode == 0)
 
 
 def removal_deletes_only_the_tables_of_tidegate():
@@ -218,6 +248,7 @@ CHECKS = {
         kernel_carries_every_kind_of_flow,
         init_grants_the_privileges,
         connection_survives_moves_of_the_floating_ip,
+        group_keeps_a_preserved_connection_between_stateful_firewalls,
         removal_deletes_only_the_tables_of_tidegate,
     ],
 }
@@ -246,6 +277,26 @@ def wait_listed(client):
     name = f"[{address}]:{port}" if ":" in address else f"{address}:{port}"
     wait_until(f"the node lists {name}", lambda: name in attempt("tidegate connections --json").stdout)
     return name
+
+
+def start_standby() -> None:
+    """Starts the node lb2 with the rules and floating IPs of the packaged node."""
+    config = CONFIG.read_text().replace(f"{v4(NODE)}:9090", f"{v4(STANDBY)}:9090").replace("peers: []", f'peers: ["{v4(NODE)}:9090"]')
+    STANDBY_CONFIG.write_text(config.replace('"lb1"', '"lb2"').replace("/var/lib/tidegate", "/root/state"))
+    shell(f"""ip netns exec standby sysctl -w net.ipv4.ip_forward=1 net.netfilter.nf_conntrack_acct=1
+        systemd-run --unit standby --collect --property NetworkNamespacePath=/run/netns/standby tidegate run {STANDBY_CONFIG}""")
+
+
+def group_holder() -> int | None:
+    """Returns the only host that has both addresses of the group, if there is one."""
+    hosts = network.holders(FLOATING_IP)
+    return hosts[0] if len(hosts) == 1 and network.holders(GATEWAY) == hosts else None
+
+
+def holder_with_current_standby() -> int | None:
+    """Returns the group's holder if the other node could take over its flows."""
+    holder = group_holder()
+    return holder if holder and has_copies(f"lb{NODE + STANDBY - holder}") else None
 
 
 def has_copies(node):

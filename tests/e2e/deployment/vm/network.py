@@ -1,4 +1,4 @@
-"""The guest's network: the node's host, a second node, a client and a backend on one Ethernet."""
+"""The guest's network: the node's host, a second node, a client and a backend on one Ethernet, and optionally a second Ethernet."""
 
 import contextlib
 import ctypes
@@ -12,6 +12,19 @@ import time
 NODE, STANDBY, BACKEND, CLIENT = 1, 2, 11, 50
 NAMESPACES = {"standby": STANDBY, "backend": BACKEND, "client": CLIENT}
 BACKEND_PORT = 7000
+# The second Ethernet has the nodes and another backend, whose default gateway is a floating IP.
+INNER_BACKEND, GATEWAY = "10.0.1.11", "10.0.1.100"
+# Drops every TCP segment that does not fit a connection whose SYN the host has seen.
+STATEFUL_FIREWALL = """table inet stateful {
+    chain check {
+        ct state established,related accept
+        meta l4proto != tcp accept
+        ct state new tcp flags & (syn | ack) == syn accept
+        drop
+    }
+    chain input { type filter hook input priority filter; jump check; }
+    chain output { type filter hook output priority filter; jump check; }
+}"""
 # The emulated CPU is slow.
 TIMEOUT = 120
 
@@ -62,6 +75,26 @@ def create():
             listener = open_socket("backend", address, kind)
             listener.bind((address, BACKEND_PORT))
             threading.Thread(target=serve, args=[listener], daemon=True).start()
+
+
+def create_inner_network() -> None:
+    """Creates the second Ethernet, starts its backend, and gives that backend and the client stateful firewalls."""
+    shell("ip netns add inner; ip -n switch link add br1 up type bridge")
+    for ip, host in [("ip", NODE), ("ip -n standby", STANDBY), ("ip -n inner", BACKEND)]:
+        shell(f"""{ip} link add eth1 up type veth peer inner{host} netns switch
+            ip -n switch link set inner{host} up master br1
+            {ip} address add 10.0.1.{host}/24 dev eth1""")
+    shell(f"ip -n inner route add default via {GATEWAY}")
+    for namespace in ("client", "inner"):
+        shell(f"echo '{STATEFUL_FIREWALL}' | ip netns exec {namespace} nft -f -")
+    listener = open_socket("inner", INNER_BACKEND, socket.SOCK_STREAM)
+    listener.bind((INNER_BACKEND, BACKEND_PORT))
+    threading.Thread(target=serve_tcp, args=[listener], daemon=True).start()
+
+
+def holders(address: str) -> list[int]:
+    """Returns the hosts of the nodes that have `address`."""
+    return [host for ip, host in [("ip", NODE), ("ip -n standby", STANDBY)] if f" {address}/" in shell(f"{ip} -o address")]
 
 
 def open_socket(namespace, address, kind):

@@ -111,6 +111,7 @@ impl Election {
         let detached_since =
             is_detached.then(|| recent.and_then(|peer| peer.detached_since).unwrap_or(now));
         let is_inferior = row.holds
+            && !self.ties.excuses_holder
             && condition.is_some_and(|peer| self.surpasses(now, row.fitness, peer))
             && timeout < UPGRADE_TIMEOUT;
         let inferior_since =

@@ -159,7 +159,9 @@ impl Election {
         let local = self.local_report(now).standing();
         for (node, peer) in &mut self.link.senders {
             let (other, is_candidate) = (peer.report.standing(), self.holding.is_none());
-            if is_candidate && local.without_membership() > other.without_membership() {
+            let advantage = local.without_membership().cmp(&other.without_membership());
+            // Between equal nodes, the address belongs with the rest of its group.
+            if is_candidate && (advantage.is_gt() || (self.ties.holds_anchor && local >= other)) {
                 let is_onset =
                     self.peers.get(node).is_some_and(|known| now < known.heard_at + ONSET_PERIOD);
                 let is_urgent = is_onset || peer.report.fitness <= Fitness::Stalled;

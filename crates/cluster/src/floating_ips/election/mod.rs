@@ -2,6 +2,7 @@
 
 mod arrival;
 mod disputes;
+mod group;
 mod link;
 mod ranking;
 
@@ -12,12 +13,16 @@ use std::time::{Duration, Instant};
 use tidegate_base::common::NodeId;
 
 use self::arrival::{Arrival, TENTATIVE_TERM};
+pub(super) use self::group::poll_group;
+use self::group::{GROUP_DELAY, Ties, Turn};
 use self::link::LinkPeers;
 use super::connectivity::Connectivity;
 use super::coverage::Coverage;
 use super::reroutes::Reroutes;
 use super::tenure::{Cause, Holding, SavedElection};
-use crate::wire::records::{Condition, Fitness, HeartbeatRow, HookState, PoolReport};
+use crate::wire::records::{
+    Attachment, Condition, Fitness, HeartbeatRow, HookState, PoolReport, Reach,
+};
 
 /// Interval between a holder's heartbeats. An election must be polled at least this often.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(50);
@@ -60,6 +65,11 @@ impl Peer {
         now < self.heard_at + PEER_TIMEOUT
     }
 
+    /// Whether the peer could take over the address.
+    fn is_candidate(&self, now: Instant) -> bool {
+        self.is_live(now) && !self.row.holds && can_claim(self.row.fitness)
+    }
+
     /// Returns whether the peer's hook was running, and forgets that.
     fn take_running_hook(&mut self) -> bool {
         self.condition.as_mut().is_some_and(|known| std::mem::take(&mut known.hook.is_running))
@@ -92,6 +102,7 @@ pub(super) struct Election {
     /// Until when a node that cannot hear the holder is known to exist.
     inquired_until: Instant,
     link: LinkPeers,
+    ties: Ties,
     /// The number of other members that are alive, and the number that have not left.
     pub(super) members: (usize, usize),
     pub(super) reroutes: Reroutes,
@@ -123,6 +134,7 @@ impl Election {
             objected_until: now,
             inquired_until: now,
             link: LinkPeers::default(),
+            ties: Ties::default(),
             members: (0, 0),
             reroutes: Reroutes::default(),
             connectivity: Connectivity::default(),
@@ -217,7 +229,9 @@ impl Election {
             && can_claim(self.fitness)
             && now >= self.stale_until
         {
-            self.claim(now, if offer.manual { Cause::Manual } else { Cause::Handover });
+            // An offer that unites a group can be marked as manual although no operator made it.
+            let is_manual = offer.manual && !self.ties.holds_anchor;
+            self.claim(now, if is_manual { Cause::Manual } else { Cause::Handover });
         }
     }
 
@@ -278,7 +292,12 @@ impl Election {
         let step = if self.term == 0 { LISTEN_PERIOD + TAKEOVER_STEP } else { TAKEOVER_STEP };
         let start = self.vacancy.0.max(self.listen_until).max(self.stale_until);
         let start = start.max(self.objected_until).max(self.link.claim_expiry().unwrap_or(start));
-        let turn = start + step * (self.rank(now) + self.link_rank(now));
+        let ranked = start + step * (self.rank(now) + self.link_rank(now));
+        let turn = match self.ties.turn {
+            Turn::First => start,
+            Turn::Ranked => ranked,
+            Turn::Deferred => ranked + GROUP_DELAY,
+        };
         if now < turn {
             return Some(turn);
         }
@@ -299,9 +318,11 @@ impl Election {
     }
 
     pub(super) fn condition(&self, now: Instant) -> Condition {
+        let (reach, attachment) = self.rate_connectivity(now);
+        let (max_reach, max_attachment) = self.ties.ceiling.unwrap_or((reach, attachment));
         Condition {
-            reach: self.connectivity.reach(now, self.last_run),
-            attachment: self.connectivity.attachment(now, self.last_run),
+            reach: reach.min(max_reach),
+            attachment: attachment.min(max_attachment),
             unreachable_pools: self.unreachable_pools,
             hook: self.hook,
             is_deaf: self.connectivity.is_deaf(self.last_run),
@@ -407,6 +428,12 @@ impl Election {
         {
             holding.rivals += 1;
         }
+    }
+
+    /// Rates this node's connection to the network of this address alone.
+    fn rate_connectivity(&self, now: Instant) -> (Reach, Attachment) {
+        let connectivity = &self.connectivity;
+        (connectivity.reach(now, self.last_run), connectivity.attachment(now, self.last_run))
     }
 
     fn last_claim_expiry(&self) -> Option<Instant> {

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use tidegate_base::common::NodeId;
 
+use super::group::Lead;
 use super::{Election, can_claim};
 use crate::floating_ips::tenure::{Cause, Holding, MoveError};
 use crate::wire::records::{Attachment, Condition, Fitness, Offer};
@@ -30,9 +31,24 @@ impl Election {
         now: Instant,
         target: NodeId,
     ) -> Result<(), MoveError> {
+        self.check_target(now, target)?;
+        if let Some(holding) = &mut self.holding {
+            holding.manual_move = Some((target, now + MOVE_TIMEOUT));
+        }
+        Ok(())
+    }
+
+    /// Checks that this node is the holder, and that `target` would take the address and keep it.
+    pub(in crate::floating_ips) fn check_target(
+        &self,
+        now: Instant,
+        target: NodeId,
+    ) -> Result<(), MoveError> {
+        if self.holding.is_none() {
+            return Err(MoveError::NotHolder);
+        }
         let local = self.as_candidate(now);
         let candidate = self.candidates(now).find(|candidate| candidate.node == target);
-        let holding = self.holding.as_mut().ok_or(MoveError::NotHolder)?;
         let candidate = candidate.ok_or(MoveError::NotCandidate)?;
         if (candidate.attachment, candidate.health) < (local.attachment, local.health) {
             return Err(MoveError::NotReady);
@@ -40,7 +56,6 @@ impl Election {
         if candidate.health == local.health && self.coverage.serves_less(target) {
             return Err(MoveError::ServesLess);
         }
-        holding.manual_move = Some((target, now + MOVE_TIMEOUT));
         Ok(())
     }
 
@@ -58,12 +73,16 @@ impl Election {
     }
 
     /// Chooses the peer to which this holder offers the address, if any. The target of an
-    /// operator's move comes first, then a healthier peer, then an equally healthy peer that
-    /// preempts this node or serves more pools. A better network attachment alone is no reason for
-    /// an offer, because a detached holder may not know the candidates.
+    /// operator's move comes first, then the choice of the address's group, then a healthier peer,
+    /// then an equally healthy peer that preempts this node or serves more pools. A better network
+    /// attachment alone is no reason for an offer, because a detached holder may not know the
+    /// candidates.
     pub(super) fn offer(&self, now: Instant, holding: &Holding) -> Option<Offer> {
         if let Some((to, _)) = holding.manual_move.filter(|(_, deadline)| now < *deadline) {
             return Some(Offer { to, manual: true });
+        }
+        if let Lead::Anchor(offer) = self.ties.lead {
+            return offer;
         }
         let local = self.as_candidate(now);
         let best = self.candidates(now).max().filter(|best| best.attachment >= local.attachment)?;
@@ -77,6 +96,7 @@ impl Election {
             let preempts = self.preempt
                 && now >= self.preempts_from
                 && holding.cause != Cause::Manual
+                && !self.ties.is_pinned
                 && (peer.priority, peer.node) > (local.priority, local.node)
                 && !self.coverage.lacked_recently(now, peer.node);
             preempts || (compares_pools && self.coverage.serves_more(now, peer.node))
@@ -133,9 +153,7 @@ impl Election {
     /// is assumed to have the same condition as this node.
     fn candidates(&self, now: Instant) -> impl Iterator<Item = Candidate> {
         let local = self.condition(now);
-        let standbys = self.peers.iter().filter(move |(_, peer)| {
-            peer.is_live(now) && !peer.row.holds && can_claim(peer.row.fitness)
-        });
+        let standbys = self.peers.iter().filter(move |(_, peer)| peer.is_candidate(now));
         standbys.map(move |(node, peer)| {
             let condition = peer.condition.unwrap_or(local);
             self.candidate(*node, peer.row.priority, peer.row.fitness, condition)

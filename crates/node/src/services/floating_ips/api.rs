@@ -74,13 +74,14 @@ impl FloatingIpService {
         }
     }
 
-    /// Hands `address` over to `target`, and waits until that node holds it.
+    /// Hands `address` and its group over to `target`, and waits until that node holds the address.
     pub(crate) async fn hand_to(&self, address: IpAddr, target: &str) -> Result<(), String> {
         let (name, elections) = (&self.context.name, &self.context.elections);
         elections.move_to(time::now(), address, target).map_err(|error| match error {
             MoveError::NotHolder => format!("{name} no longer holds {address}; try again"),
             MoveError::NotCandidate => format!(
-                "{target} is not a candidate for {address}; `tidegate ips` lists the standby nodes"
+                "{target} is not a candidate for {}; `tidegate ips` lists the standby nodes",
+                join(&self.group_addresses(address))
             ),
             MoveError::ServesLess => format!(
                 "{target} has no healthy backend for a rule or route that the holder serves; run \
@@ -90,11 +91,7 @@ impl FloatingIpService {
                 format!("{target} is not ready; run `tidegate status` on that node to see why")
             }
         })?;
-        let has_moved = || {
-            let holder = elections.view(time::now(), address).and_then(|view| view.holder);
-            holder.is_some_and(|holder| &*holder.0 == target)
-        };
-        if !wait_until(MOVE_TIMEOUT, has_moved).await {
+        if !self.wait_for_holder(address, target).await {
             return Err(format!("{target} did not take {address}; check `tidegate ips`"));
         }
         Ok(())
@@ -104,6 +101,20 @@ impl FloatingIpService {
     pub(crate) async fn wait_for_moves_from(&self, node: &str) -> Vec<IpAddr> {
         wait_until(MOVE_TIMEOUT, || self.held_by(node).is_empty()).await;
         self.held_by(node)
+    }
+
+    /// Waits briefly until this node sees `node` as the holder, and returns whether it does.
+    async fn wait_for_holder(&self, address: IpAddr, node: &str) -> bool {
+        wait_until(MOVE_TIMEOUT, || self.holder(address).as_deref() == Some(node)).await
+    }
+
+    fn holder(&self, address: IpAddr) -> Option<String> {
+        Some(self.context.elections.view(time::now(), address)?.holder?.to_string())
+    }
+
+    /// Returns the addresses of the group of `address`, or none if it is not a floating IP.
+    fn group_addresses(&self, address: IpAddr) -> Vec<IpAddr> {
+        self.context.elections.group_of(address).map(|group| group.addresses).unwrap_or_default()
     }
 
     fn held_by(&self, node: &str) -> Vec<IpAddr> {
@@ -139,6 +150,7 @@ impl FloatingIpService {
         });
         FloatingIp {
             address,
+            group: context.elections.group_of(address).and_then(|group| group.name),
             holder: election.as_ref().and_then(|view| Some(view.holder.as_ref()?.to_string())),
             term: election.as_ref().map_or(0, |view| view.term),
             standbys,
@@ -151,44 +163,79 @@ impl FloatingIpService {
         }
     }
 
-    /// Asks the holder of `address` to hand it over to the node named `target`.
+    /// Moves `address` and the rest of its group to the node named `target`.
     pub(crate) async fn move_address(
         &self,
         node: &NodeHandles,
         address: IpAddr,
         target: String,
     ) -> Result<String, CommandError> {
-        let ips = self.view().ips;
-        let Some(ip) = ips.into_iter().find(|ip| ip.address == address) else {
+        if self.view().ips.iter().all(|ip| ip.address != address) {
             let error = format!("{address} is not a floating IP; see `tidegate ips`");
             return Err(CommandError::NotFound(error));
-        };
-        let Some(holder) = ip.holder else {
+        }
+        if self.holder(address).is_none() {
             let error = format!("no node holds {address}; `tidegate ips` shows why");
             return Err(CommandError::Conflict(error));
-        };
+        }
         let full_name = self.context.elections.resolve_name(&target);
         let target = full_name.map_or(target, |name| name.to_string());
-        if holder == target {
+        let group = self.group_addresses(address);
+        let (mut moved, mut sources) = (Vec::new(), Vec::new());
+        for member in &group {
+            if let Some(holder) = self.holder(*member).filter(|holder| *holder != target) {
+                moved.push(*member);
+                if !sources.contains(&holder) {
+                    sources.push(holder);
+                }
+            }
+        }
+        if moved.is_empty() {
             return Ok(format!("{target} already holds {address}"));
         }
-        let result = if holder == *self.context.name.0 {
-            self.hand_to(address, &target).await
-        } else {
-            let query = PeerQuery::MoveFloatingIp { address, node: target.clone() };
-            let result = node.peers.call_one(&holder.as_str().into(), &query).await;
-            result.map_err(|error| match error {
-                PeerError::Refused(message) => message,
-                PeerError::NotAMember => {
-                    format!("cannot reach {holder}, which holds {address}; try again")
-                }
-                error => format!("{holder} {error}"),
-            })
-        };
-        result.map_err(CommandError::Conflict)?;
-        let message = format!("{address} moved from {holder} to {target}");
+        // The first request moves the whole group, unless it is split or its holder lacks it.
+        for (index, member) in moved.iter().copied().enumerate() {
+            let Some(holder) = self.holder(member).filter(|holder| *holder != target) else {
+                continue;
+            };
+            match self.request_move(node, member, &holder, &target).await {
+                Ok(()) => {}
+                // A later address may be following the first already.
+                Err(_) if index > 0 && self.wait_for_holder(member, &target).await => {}
+                Err(error) => return Err(CommandError::Conflict(error)),
+            }
+            if index + 1 < moved.len() {
+                self.wait_for_holder(member, &target).await;
+            }
+        }
+        let message = format!("{} moved from {} to {target}", join(&moved), join(&sources));
         // Both holders report their part of the move, but only this node knows who requested it.
         self.context.events.tell(EventKind::FloatingIpAcquired, address, &message);
         Ok(message)
     }
+
+    /// Asks `holder`, which may be this node, to hand `address` over to `target`.
+    async fn request_move(
+        &self,
+        node: &NodeHandles,
+        address: IpAddr,
+        holder: &str,
+        target: &str,
+    ) -> Result<(), String> {
+        if holder == &*self.context.name.0 {
+            return self.hand_to(address, target).await;
+        }
+        let query = PeerQuery::MoveFloatingIp { address, node: target.to_owned() };
+        node.peers.call_one(&holder.into(), &query).await.map_err(|error| match error {
+            PeerError::Refused(message) => message,
+            PeerError::NotAMember => {
+                format!("cannot reach {holder}, which holds {address}; try again")
+            }
+            error => format!("{holder} {error}"),
+        })
+    }
+}
+
+fn join(items: &[impl ToString]) -> String {
+    items.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }

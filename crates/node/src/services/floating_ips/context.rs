@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock, Weak};
 
+use ipnet::IpNet;
 use parking_lot::Mutex;
 use tidegate_base::common::NodeName;
 use tidegate_base::common::events::EventSink;
@@ -86,6 +87,8 @@ pub(super) enum Mode {
 #[derive(Clone, Default)]
 pub(super) struct Status {
     pub(super) interface: Option<String>,
+    /// The last network of this host that was seen to contain the address.
+    pub(super) network: Option<IpNet>,
     /// Whether the address is on the interface.
     pub(super) is_leased: bool,
     /// Whether sessions of an ended lease must be reset once another node holds the address.

@@ -175,7 +175,7 @@ fn check_capabilities() -> Result<(), Problem> {
 }
 
 /// Returns the most specific network that contains `address`, ignoring the address's own lease.
-fn containing_network<'a>(
+pub(super) fn containing_network<'a>(
     addresses: impl Iterator<Item = &'a InterfaceAddress>,
     address: IpAddr,
 ) -> Option<&'a InterfaceAddress> {

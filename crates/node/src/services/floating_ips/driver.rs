@@ -7,16 +7,21 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::time;
-use tidegate_cluster::floating_ips::{FloatingIpPlan, FloatingIps, HEARTBEAT_INTERVAL};
+use tidegate_cluster::floating_ips::{
+    ElectionView, Fitness, FloatingIpPlan, FloatingIps, Group, HEARTBEAT_INTERVAL, Successor,
+};
 use tidegate_net::raise_thread_priority;
 use tokio::time::sleep_until;
 
+use super::backends::UnreachablePools;
 use super::context::{Context, Mode};
-use super::diagnosis::{Problem, Sockets};
+use super::diagnosis::{Problem, Sockets, containing_network};
 use super::gate::Role;
 use super::holder_watch::HolderWatches;
 use super::probes::Probes;
+use super::ratings;
 use super::slot::Slot;
+use super::warnings::GroupState;
 
 /// Interval at which the interfaces are read.
 const INSPECTION_INTERVAL: Duration = Duration::from_millis(100);
@@ -74,6 +79,12 @@ fn open_sockets(context: &Context) -> Result<Sockets, Problem> {
     Sockets::open()
 }
 
+/// Whether different nodes hold the addresses of one group.
+fn is_split(views: &[ElectionView]) -> bool {
+    let mut holders = views.iter().filter_map(|view| view.holder.as_ref());
+    holders.next().is_some_and(|first| holders.any(|holder| holder != first))
+}
+
 impl Driver {
     async fn run(mut self) {
         let context = Arc::clone(&self.context);
@@ -114,22 +125,62 @@ impl Driver {
         if let Ok(sockets) = &mut self.sockets {
             deadline = deadline.min(self.probes.poll(&context.elections, &mut sockets.announcer));
         }
-        for (address, slot) in &mut self.slots {
-            let pools = pools.get(address).copied().unwrap_or_default();
-            let Some(view) = slot.evaluate(&context, health, pools) else { continue };
-            holders.extend(view.successor_of);
-            if let Ok(sockets) = &mut self.sockets {
-                deadline =
-                    slot.apply(&context, sockets, &view).map_or(deadline, |at| at.min(deadline));
-            }
-            if let Some(gate) = context.gate(*address) {
-                gate.set_role(Role::new(&context.name, &slot.plan, &view, slot.is_leased()));
-            }
+        for group in context.elections.groups().iter() {
+            let next = self.reconcile_group(group, health, &pools, &mut holders);
+            deadline = next.map_or(deadline, |at| at.min(deadline));
         }
         self.watches.set_holders(&holders);
         let statuses = self.slots.iter().map(|(address, slot)| (*address, slot.status()));
         *context.statuses.lock() = statuses.collect();
         (!self.slots.is_empty()).then_some(deadline)
+    }
+
+    /// Rates this node for one group, and applies the results of its elections. Adds the holders
+    /// that this node would succeed to `holders`, and returns when the next action is due.
+    fn reconcile_group(
+        &mut self,
+        group: &Group,
+        health: Fitness,
+        pools: &BTreeMap<IpAddr, UnreachablePools>,
+        holders: &mut Vec<Successor>,
+    ) -> Option<Instant> {
+        let (context, now) = (&*self.context, time::now());
+        let mut slots: Vec<(&mut Slot, UnreachablePools)> = Vec::new();
+        for (address, slot) in &mut self.slots {
+            if group.addresses.contains(address) {
+                slots.push((slot, pools.get(address).copied().unwrap_or_default()));
+            }
+        }
+        let holds_group = context.elections.holds_any(&group.addresses);
+        let members =
+            slots.iter_mut().map(|(slot, pools)| slot.as_member(context, *pools, holds_group));
+        let ratings = ratings::rate(health, &members.collect::<Vec<_>>());
+        context.elections.set_fitness(now, &ratings);
+
+        let addresses: Vec<_> = slots.iter().map(|(slot, _)| slot.plan.address).collect();
+        let views = context.elections.views(now, &addresses)?;
+        let state = GroupState {
+            has_listener: slots.iter().any(|(_, pools)| !pools.lacks_listener),
+            is_split: is_split(&views),
+        };
+        // Every gate is queried, because its timeout starts with the first query.
+        let mut awaits_flows = false;
+        for ((slot, _), view) in slots.iter().zip(&views) {
+            awaits_flows |= slot.awaits_flows(context, view);
+        }
+        let mut deadline = None;
+        for ((slot, pools), view) in slots.into_iter().zip(&views) {
+            slot.warn(context, health, view, pools, state);
+            holders.extend(view.successor_of);
+            if let Ok(sockets) = &mut self.sockets {
+                let next = slot.apply(context, sockets, view, awaits_flows);
+                deadline = deadline.into_iter().chain(next).min();
+            }
+            if let Some(gate) = context.gate(slot.plan.address) {
+                gate.set_role(Role::new(&context.name, &slot.plan, view, slot.is_leased()));
+            }
+        }
+        deadline
     }
 
     /// Switches to `plans`. Addresses that remain keep their state. Removed addresses are released
@@ -175,6 +226,10 @@ impl Driver {
             });
         }
         if let Ok((netlink, addresses)) = host {
+            for (ip, slot) in &mut self.slots {
+                let assigned = containing_network(addresses.iter(), *ip);
+                slot.network = assigned.map(|assigned| assigned.network).or(slot.network);
+            }
             let elections = &self.context.elections;
             if super::diagnosis::is_link_down(netlink, &addresses, &elections.gossip_addresses()) {
                 elections.report_gossip_link_down(time::now());

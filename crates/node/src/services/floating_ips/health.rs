@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use tidegate_base::common::time;
 use tidegate_cluster::floating_ips::Fitness;
-use tidegate_proxy::Workers;
+use tidegate_proxy::{Snapshot, Workers};
 use tokio::time::{sleep, timeout};
 
 use super::backends::BackendMonitor;
-use super::served_pools;
+use super::context::Context;
 use super::service::FloatingIpService;
+use super::{gateways, served_pools};
 use crate::lifecycle::upgrade::OldProcesses;
 use crate::services::maintenance::Maintenance;
 use crate::services::readiness::Readiness;
@@ -71,9 +72,7 @@ pub(super) async fn monitor_health(monitor: Weak<FloatingIpMonitor>) {
                 // The outages still count against this node as a standby.
                 pools.values_mut().for_each(|pools| pools.confirmed = 0);
             }
-            for (address, served) in served_pools::list(&snapshot, &addresses) {
-                monitor.floating_ips.context.elections.set_pools(address, served);
-            }
+            update_groups(&monitor.floating_ips.context, &snapshot);
             next_count = time::now() + BACKEND_INTERVAL;
             monitor
                 .floating_ips
@@ -81,6 +80,20 @@ pub(super) async fn monitor_health(monitor: Weak<FloatingIpMonitor>) {
         }
         drop(monitor);
         sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// Reports the gateways that the rules show, and the pools behind each of the resulting groups.
+fn update_groups(context: &Context, snapshot: &Snapshot) {
+    let plans = Arc::clone(&context.inputs.lock().plans);
+    let statuses = context.statuses.lock().clone();
+    let networks = statuses.into_iter().filter_map(|(ip, status)| Some((ip, status.network?)));
+    context.elections.set_topology(gateways::topology(snapshot, &plans, &networks.collect()));
+    let groups = context.elections.groups();
+    for (addresses, served) in served_pools::list(snapshot, &groups) {
+        for address in addresses {
+            context.elections.set_pools(*address, served.clone());
+        }
     }
 }
 

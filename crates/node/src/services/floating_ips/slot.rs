@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use ipnet::IpNet;
 use tidegate_base::common::events::EventKind;
 use tidegate_base::common::time;
 use tidegate_cluster::floating_ips::{
@@ -15,8 +16,9 @@ use super::backends::UnreachablePools;
 use super::context::{Context, Status};
 use super::diagnosis::{Problem, Sockets};
 use super::hooks::Action;
+use super::ratings::Member;
 use super::schedule::{LEASE_SECONDS, Schedule};
-use super::warnings::{self, Warning};
+use super::warnings::{self, GroupState, Warning};
 
 const LOG_TARGET: &str = "tidegate::node::floating_ips::slot";
 
@@ -37,6 +39,10 @@ pub(super) struct Slot {
     pub(super) plan: FloatingIpPlan,
     /// The usable interface. `None` if there is a problem, or this node is not a candidate.
     link: Option<Link>,
+    /// Kept while the interface is down, which can remove the host's addresses.
+    pub(super) network: Option<IpNet>,
+    /// See [`Member::is_joining`].
+    is_joining: bool,
     problem: Option<Problem>,
     warning: Warning,
     inquired_at: Option<Instant>,
@@ -73,6 +79,8 @@ impl Slot {
         Slot {
             plan,
             link: None,
+            network: None,
+            is_joining: false,
             problem: None,
             warning: Warning::default(),
             inquired_at: None,
@@ -87,6 +95,7 @@ impl Slot {
     /// Applies a reloaded plan. A changed hook replaces the pending calls of the previous one.
     pub(super) fn set_plan(&mut self, context: &Context, plan: FloatingIpPlan) {
         let previous = std::mem::replace(&mut self.plan, plan);
+        self.is_joining = true;
         if previous.on_change != self.plan.on_change
             && let Some(lease) = &self.lease
         {
@@ -102,42 +111,63 @@ impl Slot {
         self.lease.is_some()
     }
 
-    /// Reports this node's fitness for the address, and returns the state of the election.
-    pub(super) fn evaluate(
+    /// Returns the facts from which this node is rated for the address's group. `holds_group` means
+    /// that this node holds any address of that group.
+    pub(super) fn as_member(
         &mut self,
         context: &Context,
-        health: Fitness,
         pools: UnreachablePools,
-    ) -> Option<ElectionView> {
+        holds_group: bool,
+    ) -> Member<'_> {
         let (now, address) = (time::now(), self.plan.address);
+        self.is_joining &= holds_group && self.link.is_none();
         // The holder gives up the address only for a confirmed outage, whereas a suspected one
         // already counts against a standby.
         let unreachable = if self.lease.is_some() { pools.confirmed } else { pools.suspected };
         let cannot_route =
             self.plan.on_change.is_some() && context.hooks.results(address).is_demoted(now);
-        // Without the route or a listener, clients reach no pool.
-        let unreachable = if cannot_route || pools.lacks_listener { u16::MAX } else { unreachable };
-        let fitness = match self.link {
-            None => Fitness::Ineligible,
-            Some(_) if unreachable > 0 => health.min(Fitness::Unready),
-            Some(_) => health,
-        };
-        context.elections.set_fitness(now, address, fitness, unreachable);
-        let view = context.elections.view(now, address)?;
+        Member {
+            plan: &self.plan,
+            has_link: self.link.is_some(),
+            is_joining: self.is_joining,
+            // Without the route, clients reach no pool.
+            unreachable_pools: if cannot_route { u16::MAX } else { unreachable },
+            lacks_listener: pools.lacks_listener,
+        }
+    }
+
+    /// Updates the warning about the address, and logs it once it has lasted.
+    pub(super) fn warn(
+        &mut self,
+        context: &Context,
+        health: Fitness,
+        view: &ElectionView,
+        pools: UnreachablePools,
+        group: GroupState,
+    ) {
         let warning = if health > Fitness::Leaving {
-            warnings::find(&self.plan, &context.name, &view, pools)
+            warnings::find(&self.plan, &context.name, view, pools, group)
         } else {
             None
         };
-        if let Some(problem) = self.warning.update(now, warning) {
+        if let Some(problem) = self.warning.update(time::now(), warning) {
             self.log_problem(context, &problem);
         }
-        Some(view)
+    }
+
+    /// Whether this node has been elected, but the kernel does not have the address's flows yet.
+    pub(super) fn awaits_flows(&self, context: &Context, view: &ElectionView) -> bool {
+        let Some(holding) = view.holding else { return false };
+        let gate = context.gate(self.plan.address);
+        view.is_confirmed
+            && !self.continues(&holding)
+            && gate.is_some_and(|gate| gate.delays(time::now(), holding.first_term))
     }
 
     pub(super) fn status(&self) -> Status {
         Status {
             interface: self.link.as_ref().map(|link| link.name.clone()),
+            network: self.network,
             is_leased: self.lease.is_some(),
             has_stranded_sessions: self.stranded.is_some(),
             problem: self.problem.clone().or_else(|| self.warning.reported()),
@@ -161,12 +191,14 @@ impl Slot {
         }
     }
 
-    /// Adds, renews, announces or removes the address. Returns when the next action is due.
+    /// Adds, renews, announces or removes the address. Returns when the next action is due. No
+    /// tenure starts while the address's group `awaits_flows`.
     pub(super) fn apply(
         &mut self,
         context: &Context,
         sockets: &mut Sockets,
         view: &ElectionView,
+        awaits_flows: bool,
     ) -> Option<Instant> {
         let (now, address) = (time::now(), self.plan.address);
         if context.inputs.lock().inherited_stranded.remove(&address) && self.lease.is_none() {
@@ -180,12 +212,9 @@ impl Slot {
         if !view.is_confirmed {
             return None;
         }
-        // Until the kernel has the address's flows, it would respond to their packets with resets.
-        let is_continuing =
-            self.lease.as_ref().is_some_and(|lease| lease.holding.first_term == holding.first_term);
-        if !is_continuing
-            && context.gate(address).is_some_and(|gate| gate.delays(now, holding.first_term))
-        {
+        // Until the kernel has the flows, it would respond to their packets with resets. A gateway
+        // receives the backends' packets, so it must wait for the flows of its listen address.
+        if awaits_flows && !self.continues(&holding) {
             return None;
         }
         if self.lease.as_ref().is_some_and(|lease| lease.link.index != link.index) {
@@ -287,6 +316,11 @@ impl Slot {
         let text = format!("{} released {address}: {reason}", context.name);
         context.events.tell(EventKind::FloatingIpReleased, self.subject(context), text);
         context.hooks.run(&self.plan, Action::Release, &lease.link.name);
+    }
+
+    /// Whether the current lease belongs to the tenure `holding`.
+    fn continues(&self, holding: &Holding) -> bool {
+        self.lease.as_ref().is_some_and(|lease| lease.holding.first_term == holding.first_term)
     }
 
     /// Requests an objection from a holder whose heartbeats this node may be unable to receive.

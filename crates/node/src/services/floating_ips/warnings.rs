@@ -17,6 +17,15 @@ pub(super) struct Warning {
     is_reported: bool,
 }
 
+/// The state of an address's group.
+#[derive(Clone, Copy)]
+pub(super) struct GroupState {
+    /// Whether a rule listens on any address of the group. The other addresses are then gateways.
+    pub(super) has_listener: bool,
+    /// Whether different nodes hold addresses of the group.
+    pub(super) is_split: bool,
+}
+
 impl Warning {
     /// Sets the current problem. Returns it once, when it has lasted long enough.
     pub(super) fn update(&mut self, now: Instant, problem: Option<Problem>) -> Option<Problem> {
@@ -42,6 +51,7 @@ pub(super) fn find(
     node: &NodeName,
     view: &ElectionView,
     pools: UnreachablePools,
+    group: GroupState,
 ) -> Option<Problem> {
     if view.holder.is_none() && view.standbys.is_empty() {
         let Problem { cause, fix } = Problem::unlisted(plan, node)?;
@@ -56,7 +66,10 @@ pub(super) fn find(
         let fix =
             "allow the gossip port in the firewalls, and check that both nodes are in one cluster";
         Some(Problem::new("another node holds the address, but its gossip does not arrive", fix))
-    } else if pools.lacks_listener {
+    } else if group.is_split {
+        let fix = "give all nodes the same version and `floating_ips`, or run `tidegate ips move`";
+        Some(Problem::new("different nodes hold the addresses of its group", fix))
+    } else if !group.has_listener {
         let fix = "add the address to a rule's `listen`, or use `[::]:PORT` for all addresses";
         Some(Problem::new("no rule on this node listens on the address", fix))
     } else if pools.confirmed > 0 || view.lacks_pools {

@@ -12,7 +12,14 @@ fn plan(dir: &Path, address: &str, script: &str) -> FloatingIpPlan {
     // A file that this process has open for writing cannot be executed while another test forks.
     assert!(Command::new("install").args([&source, &program]).status().unwrap().success());
     let (address, on_change) = (address.parse().unwrap(), Some(program));
-    FloatingIpPlan { address, interface: None, nodes: Vec::new(), preempt: false, on_change }
+    FloatingIpPlan {
+        address,
+        group: None,
+        interface: None,
+        nodes: Vec::new(),
+        preempt: false,
+        on_change,
+    }
 }
 
 fn start(timeout: Duration) -> Arc<Hooks> {
