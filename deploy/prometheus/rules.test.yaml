@@ -15,6 +15,7 @@ tests:
       - { series: 'tidegate_requests_total{job="lb",instance="a",rule="site",route="a",code="2xx"}', values: "0+600x180" }
       - { series: 'tidegate_requests_total{job="lb",instance="a",rule="site",route="a",code="5xx"}', values: "0+60x180" }
       - { series: 'tidegate_accept_pauses_total{job="lb",instance="a",cause="emfile"}', values: "0+1x180" }
+      - { series: 'tidegate_descriptor_shortage{job="lb",instance="a"}', values: "1x180" }
       - { series: 'tidegate_memory_pressure{job="lb",instance="a",step="stop_compressing"}', values: "1x180" }
       - { series: 'tidegate_members{job="lb",instance="a",state="failed"}', values: "1x180" }
       - { series: 'tidegate_peers_in_maintenance{job="lb",instance="a",state="failed"}', values: "0x180" }
@@ -56,6 +57,7 @@ tests:
           - { labels: '{alertname="TidegateClonedNode"}', value: 1 }
           - { labels: '{alertname="TidegateConfigDrift"}', value: 1 }
           - { labels: '{alertname="TidegateConfigRefused"}', value: 1 }
+          - { labels: '{alertname="TidegateDescriptorShortage"}', value: 1 }
           - { labels: '{alertname="TidegateDuplicateNode"}', value: 1 }
           - { labels: '{alertname="TidegateGossipDropped"}', value: 1 }
           - { labels: '{alertname="TidegateJwksFetchFailed"}', value: 1 }
@@ -70,6 +72,18 @@ tests:
           - { labels: '{alertname="TidegateRevocationsOverdue"}', value: 1 }
           - { labels: '{alertname="TidegateSessionsFail"}', value: 1 }
           - { labels: '{alertname="TidegateStateNotWritten"}', value: 1 }
+
+  - name: a stalled disk raises an alert although no write fails
+    interval: 1m
+    input_series:
+      - { series: 'tidegate_state_writes_total{job="lb",instance="a",result="failed"}', values: "0x20" }
+      - { series: 'tidegate_disk_stalled{job="lb",instance="a"}', values: "1x20" }
+      - { series: 'tidegate_disk_stalled{job="lb",instance="b"}', values: "0x20" }
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="TidegateStateNotWritten",alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{instance="a"}', value: 1 }
 
   - name: a route has no backend when all its groups with a nonzero weight are down
     interval: 1m

@@ -133,6 +133,16 @@ groups:
           summary: "{{ $labels.instance }} is delaying new connections: {{ $labels.cause }}"
           description: "The node repeatedly stops accepting connections because a resource is exhausted."
           runbook_url: docs/runbook.md#tidegateacceptpauses
+      - alert: TidegateDescriptorShortage
+        expr: |
+          max by (job, instance) (tidegate_descriptor_shortage) > 0
+            unless on (job, instance) tidegate_maintenance == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} is running out of file descriptors"
+          description: "The node closes idle connections, and new clients may have to wait."
+          runbook_url: docs/runbook.md#tidegatedescriptorshortage
       - alert: TidegateMemoryPressure
         expr: |
           max by (job, instance) (tidegate_memory_pressure) > 0
@@ -456,7 +466,8 @@ groups:
           runbook_url: docs/runbook.md#tidegateaccesslogdropped
       - alert: TidegateStateNotWritten
         expr: |
-          sum by (job, instance) (increase(tidegate_state_writes_total{result="failed"}[10m])) > 0
+          (sum by (job, instance) (increase(tidegate_state_writes_total{result="failed"}[10m])) > 0
+            or max by (job, instance) (tidegate_disk_stalled) == 1)
             unless on (job, instance) tidegate_maintenance == 1
         for: 10m
         labels: { severity: warning }

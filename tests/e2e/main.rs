@@ -36,6 +36,7 @@ mod protocols;
 mod reload;
 mod resources;
 mod shared_config;
+mod stalled_disk;
 mod unfinished_files;
 mod upgrade;
 

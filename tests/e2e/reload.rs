@@ -170,7 +170,7 @@ fn invalid_config_is_rejected_and_reported_until_fixed() {
 #[test]
 #[ignore = "needs strace: run with cargo test --test e2e -- --ignored"]
 fn ready_node_accepts_a_reload_while_it_saves_the_last_good_configuration() {
-    const SLOW_DISK: &str = r#"exec strace -D -e fsync -e inject=fsync:delay_enter=2s:when=1 "$0" "$@" --last-good saved"#;
+    const SLOW_DISK: &str = r#"exec strace -D -f -P "$PWD/saved/last-good.json.new" -e fsync -e inject=fsync:delay_enter=2s:when=1 "$0" "$@" --last-good saved"#;
     let Some(_permit) = acquire_permit(&[Requirement::Tool("strace", "strace")]) else { return };
     let backend = Backend::echo("b1");
     let mut node =

@@ -51,7 +51,7 @@ fn dry_run_finds_a_disk_that_cannot_be_written() {
     for command in ["apply green.yaml", "config rollback 1"] {
         for option in [" --dry-run", ""] {
             let output = site.nodes[0].run(&format!("{command}{option}"));
-            output.expect(false, &["lb2  REJECTED: cannot write to", "was rejected by lb2"]);
+            output.expect(false, &["lb2  UNREACHABLE: cannot write to", "lb2 cannot take part"]);
         }
     }
 }

@@ -4,7 +4,9 @@ use std::fs;
 use std::net::TcpListener;
 
 use super::site::{REQUIREMENTS, Site, TIMEOUT, rules, runs};
+use crate::harness::disk::Disk;
 use crate::harness::{acquire_permit, wait_until};
+use crate::namespace::isolated;
 
 #[test]
 #[ignore = "release: expensive variant; needs root"]
@@ -34,6 +36,44 @@ fn node_with_outdated_rules_is_not_ready() {
     lb3.wait_for(|_| lb3.backend().as_deref() == Ok("blue"));
     drop(occupied);
     site.wait_for_revision(2, "green");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn node_with_a_full_or_stalled_disk_counts_as_missing() {
+    let Some(_permit) = acquire_permit(&Disk::STALLABLE) else { return };
+    isolated(|| {
+        let mut site = Site::start(2);
+        let disk = Disk::mount_stallable(site.add_configured_host().state_path(""));
+        site.nodes[2].start();
+        site.wait_for_cluster();
+        site.wait_for_voters(&[0, 1, 2]);
+        site.nodes[0].run("apply blue.yaml").expect(true, &[]);
+
+        disk.fill();
+        let expected = ["No space left", "another node with `--allow-missing`"];
+        site.nodes[2].run("apply green.yaml --allow-missing").expect(false, &expected);
+        let expected = ["active on 2 of 3", "No space left"];
+        site.nodes[0].run("apply green.yaml --allow-missing").expect(true, &expected);
+        disk.free();
+        site.wait_for_revision(2, "green");
+
+        let stall = disk.stall();
+        let expected = ["lb3 cannot take part", "the disk does not respond"];
+        site.nodes[0].run("apply blue.yaml").expect(false, &expected);
+        let expected = ["the disk does not respond", "another node with `--allow-missing`"];
+        site.nodes[2].run("apply blue.yaml --allow-missing").expect(false, &expected);
+        // If lb2 left the voters, the remaining two could never admit it again.
+        site.nodes[1].stop();
+        site.nodes[1].start();
+        site.nodes[1].wait_for(|status| runs(status, 2));
+        site.nodes[0].wait_for(|status| status["gossip"]["alive"] == 3);
+        site.nodes[0].run("apply blue.yaml --allow-missing").expect(true, &["active on 2 of 3"]);
+        site.nodes[2].wait_for_output("health", "cannot store revision 3");
+        site.nodes[2].run("reload").expect(true, &[]);
+        drop(stall);
+        site.wait_for_revision(3, "blue");
+    });
 }
 
 #[test]

@@ -114,6 +114,8 @@ problem_codes! {
         "has a problem with a floating IP", "first-whatever-it-is";
     LimitTableFull = "limit_table_full", LimitTable,
         "a rate limit has more keys than `max_keys`", "TidegateLimitTableFull";
+    DescriptorShortage = "descriptor_shortage", Other,
+        "file descriptors are running out", "TidegateDescriptorShortage";
     DnsLookupFailed = "dns_lookup_failed", Other, "DNS lookup failed", "TidegateBackendDown";
     DiscoveryFailed = "discovery_failed", Other, "service discovery", "TidegateDiscoveryFails";
     FailoverBlocked = "failover_blocked", Other, "failover is blocked", "Blocked-failover";
@@ -155,6 +157,7 @@ problem_codes! {
         "cannot save bans and other overrides", "TidegateStateNotWritten";
     StateFileNotSaved = "state_file_not_saved", Other,
         "cannot save a state file", "TidegateStateNotWritten";
+    DiskStalled = "disk_stalled", Other, "the disk does not respond", "TidegateStateNotWritten";
     StateNotLoaded = "state_not_loaded", Other, "saved state was not loaded", "Damaged-state";
     StateFileDamaged = "state_file_damaged", Other, "a state file was damaged", "Damaged-state";
     StateDirectoryLost = "state_directory_lost", Other,

@@ -232,6 +232,11 @@ impl Cluster {
         self.status.usage_writer.clone()
     }
 
+    /// The results of writing the state file, if there is a `state_dir`.
+    pub fn state_writes(&self) -> Option<&crate::state::WriterStatus> {
+        self.status.state_writer.as_deref()
+    }
+
     /// Explains why the state currently cannot be written.
     pub fn state_write_error(&self) -> Option<String> {
         self.status.state_writer.as_ref().and_then(|writer| writer.last_error())

@@ -79,7 +79,7 @@ impl UsageStore {
                         continue;
                     }
                 };
-                let result = write(&path, file, &*usage);
+                let result = status.activity().track(|| write(&path, file, &*usage));
                 status.record(&result);
                 if result.is_ok() {
                     watched.record_write();
@@ -137,7 +137,7 @@ impl UsageStore {
 /// Passes the file at `path` to `restore`, if it exists. An unreadable file is set aside, and the
 /// node starts without the saved usage.
 pub fn load<E: std::fmt::Display>(path: &Path, restore: impl FnOnce(&[u8]) -> Result<(), E>) {
-    let error = match read(path) {
+    let error = match file::retry_transient(path, || read(path)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return,
         Err(error) => error.to_string(),
         Ok(bytes) => match restore(&bytes) {

@@ -87,7 +87,8 @@ pub enum Objection {
     Rejected(String),
     /// Another change is in progress, or was committed first.
     Conflict(String),
-    /// The node is unreachable, starting or stopping, or has lost its reservation.
+    /// The node is unreachable, starting or stopping, cannot use its disk, or has lost its
+    /// reservation.
     Unavailable(String),
     /// The node does not take part in replication.
     Unsupported(String),

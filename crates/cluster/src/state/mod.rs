@@ -8,6 +8,7 @@
 //! The node waits for the disk only at startup and briefly at shutdown. All other writes run on a
 //! dedicated thread. A failed write is logged, counted and retried, and does not stop the node.
 
+mod activity;
 mod dir;
 mod loss;
 mod standalone;
@@ -17,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 
+pub use activity::DiskActivity;
 pub use dir::{DirLockedError, EXPIRED_FILE, SavedState, StateDir};
 pub use loss::{WatchedFile, set_aside};
 use rand::TryRng;

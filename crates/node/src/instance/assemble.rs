@@ -181,6 +181,7 @@ pub(super) async fn assemble(
         delegate: Arc::default(),
         reload_lock: Arc::default(),
         last_good_writes: Arc::default(),
+        last_good_disk: Arc::default(),
         problem_times: Arc::default(),
         traffic: Arc::default(),
         auth_failures: Arc::default(),

@@ -11,19 +11,17 @@ use tidegate_net::release_free_memory;
 
 use super::Node;
 use super::wiring::{Lifecycle, Upgrades};
-use crate::change::reload::Trigger;
-use crate::lifecycle::last_good::{LastGoodStore, RetrySchedule};
+use crate::change::reload::{FileSet, Trigger};
+use crate::lifecycle::last_good::LastGoodStore;
 use crate::lifecycle::logging::LogHandle;
 use crate::lifecycle::requests::UpgradeRequest;
 use crate::lifecycle::service_manager;
 use crate::lifecycle::signals::{ReloadSignals, StopSignals};
 use crate::lifecycle::upgrade::Takeover;
-use crate::state::Ticks;
+use crate::state::{Tasks, Ticks};
 
 const LOG_TARGET: &str = "tidegate::node::run";
 
-/// How often the node reads its files again while a credential file is unusable.
-const REREAD_INTERVAL: Duration = Duration::from_secs(10);
 /// How often the node checks whether the writer of a file has finished.
 const WRITER_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -33,6 +31,8 @@ pub(crate) struct ConfigFiles<'a> {
     /// `None` if the configuration came from a pipe.
     pub(crate) watcher: Option<FileWatcher>,
     pub(crate) write_events: WriteEvents,
+    /// Whether the last good configuration runs because a file could not be read.
+    pub(crate) is_unread: bool,
     pub(crate) last_good: Option<LastGoodStore>,
 }
 
@@ -40,8 +40,6 @@ pub(crate) struct ConfigFiles<'a> {
 enum RunEvent {
     Reload(Trigger, &'static str),
     FilesChanged,
-    /// Another attempt to save the last good configuration is due.
-    RetrySave,
     Upgrade(UpgradeRequest),
     Stop(&'static str),
 }
@@ -67,17 +65,21 @@ impl Node {
         let mut files = FileWatcher::default();
         self.changes.files.writes.start(std::mem::take(&mut config.write_events));
         self.watch_files(config.watcher.as_ref(), &mut files);
+        self.changes.files.rereads.record(FileSet::Config, config.is_unread, time::now());
         if self.plan().written.uses_copies() {
             // This logs the files that the saved copies stand in for.
             Box::pin(self.changes.files.refresh_files(Trigger::Automatic)).await;
         }
-        let mut retry = RetrySchedule::default();
-        last_good.save_last_good(config.last_good.as_ref(), &mut retry);
+        let tasks = Tasks::default();
+        if let Some(store) = config.last_good.take() {
+            tasks.spawn("last good configuration", last_good.start(store));
+        }
+        last_good.mark_changed();
         let _rotation = spawn_supervised(
             "log rotation",
             reopen_log_on_signal(rotation_signals, Arc::downgrade(self)),
         );
-        reporter.notify_ready();
+        reporter.notify_ready().await;
         let _watchdog =
             spawn_supervised("watchdog", service_manager::run_watchdog(Arc::downgrade(reporter)));
         // Whether a reload of the configuration waits for a file that is being written.
@@ -101,8 +103,7 @@ impl Node {
                 name = stop_signals.recv() => RunEvent::Stop(name),
                 () = self.leave_requested() => RunEvent::Stop("`tidegate leave`"),
                 request = requests.upgrade_requested() => RunEvent::Upgrade(request),
-                () = wait_until(retry.next_attempt()) => RunEvent::RetrySave,
-                () = wait_until(self.next_reread()) => RunEvent::FilesChanged,
+                () = wait_until(self.changes.files.rereads.next_attempt()) => self.reread_event(),
             };
             match event {
                 RunEvent::Reload(trigger, _) if config.watcher.is_none() => tokio::select! {
@@ -120,18 +121,18 @@ impl Node {
                         name = stop_signals.recv() => break tracing::info!(target: LOG_TARGET, why = name, "stop"),
                     }
                     log.set_level(&self.plan().log);
-                    reporter.notify_ready();
+                    reporter.notify_ready().await;
                     if !is_reload_deferred {
                         self.watch_files(config.watcher.as_ref(), &mut files);
                     }
                 }
                 RunEvent::FilesChanged => tokio::select! {
                     // The admin token may have changed.
-                    _ = Box::pin(self.changes.files.refresh_files(Trigger::Automatic)) => reporter.publish_admin_access(),
+                    _ = Box::pin(self.changes.files.refresh_files(Trigger::Automatic)) => reporter.publish_admin_access().await,
                     name = stop_signals.recv() => break tracing::info!(target: LOG_TARGET, why = name, "stop"),
                 },
-                RunEvent::RetrySave => {}
                 RunEvent::Upgrade(request) => {
+                    last_good.flush().await;
                     let mut stop_reason = None;
                     let stop = async {
                         stop_reason = Some(tokio::select! {
@@ -157,13 +158,13 @@ impl Node {
                 }
                 RunEvent::Stop(why) => break tracing::info!(target: LOG_TARGET, why, "stop"),
             }
-            last_good.save_last_good(config.last_good.as_ref(), &mut retry);
+            last_good.mark_changed();
         }
         tokio::select! {
             biased;
             // Polled first, because the drain of an idle node can complete in its first poll.
             _ = reporter.notify_draining() => {}
-            _ = self.drain() => {}
+            _ = async { tokio::join!(self.drain(), last_good.flush()) } => {}
             name = stop_signals.recv() => tracing::warn!(target: LOG_TARGET, name, "second signal: stopping immediately"),
         }
     }
@@ -197,11 +198,14 @@ impl Node {
         self.changes.files.writes.watch(config.into_iter().chain([&*watcher]));
     }
 
-    /// When to read the files again although none has changed. A read can fail for a temporary reason,
-    /// such as a lack of file descriptors, which must not lock clients out permanently.
-    fn next_reread(&self) -> Option<Instant> {
-        let is_due = self.changes.files.error().is_some() && self.plan().has_expiring_credentials();
-        is_due.then(|| time::now() + REREAD_INTERVAL)
+    /// Starts the attempt to read the files whose last read has failed.
+    fn reread_event(&self) -> RunEvent {
+        match self.changes.files.rereads.start_attempt(time::now()) {
+            Some(FileSet::Config) => {
+                RunEvent::Reload(Trigger::Automatic, "a file could not be read")
+            }
+            Some(FileSet::Referenced | FileSet::GossipKeys) | None => RunEvent::FilesChanged,
+        }
     }
 
     /// Decides how to react to the `changed` files. A change may make a rejected configuration valid.

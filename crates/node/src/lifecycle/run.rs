@@ -4,7 +4,9 @@ use std::io::Write;
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
+use std::time::Duration;
 
+use tidegate_base::common::file::ReadFailures;
 use tidegate_base::common::text::masked_lines;
 use tidegate_config::{FileWatcher, Plan, WriteEvents};
 use tidegate_net::system::line_writer::LineWriter;
@@ -15,10 +17,12 @@ use super::last_good::LastGoodStore;
 use super::logging::{self, LogHandle, log_warnings};
 use super::signals::{ReloadSignals, StopSignals};
 use super::upgrade::{Role, Takeover, run_launcher};
-use crate::change::user_names::{UserNames, users_of};
+use crate::change::edit_checks::{EditChecks, RuleSummary};
 use crate::instance::{ConfigFiles, Node, RunLoop};
 
 const LOG_TARGET: &str = "tidegate::node::run";
+/// Maximum wait for background tasks at exit. Dropping a task can include the last write of the state.
+const RUNTIME_STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Minimum recommended file descriptor limit, enough for about 8,000 connections. A lower limit is
 /// logged at the default level, and `tidegate doctor` reports it.
 pub const MIN_FILE_LIMIT: u64 = 16_384;
@@ -71,7 +75,9 @@ pub fn run(path: &Path, last_good: Option<&Path>) -> ExitCode {
     } else {
         tidegate_config::load
     };
-    let (loaded, fallback) = match (load(path), fallback_store) {
+    let (result, failures) = ReadFailures::during(|| load(path));
+    let is_unread = result.is_err() && !failures.is_empty();
+    let (loaded, fallback) = match (result, fallback_store) {
         (Ok(loaded), _) => (loaded, None),
         (Err(errors), None) => {
             return runtime.block_on(fail_startup(takeover, errors.to_string()));
@@ -89,8 +95,11 @@ pub fn run(path: &Path, last_good: Option<&Path>) -> ExitCode {
     let log = logging::init(&loaded.plan.log);
     log_warnings(&loaded.warnings, path);
     log_descriptor_limit(descriptor_limit);
-    let files = ConfigFiles { path, watcher, write_events, last_good };
-    runtime.block_on(serve(files, signals, (loaded.plan, fallback), takeover, &log))
+    let files = ConfigFiles { path, watcher, write_events, is_unread, last_good };
+    let code = runtime.block_on(serve(files, signals, (loaded.plan, fallback), takeover, &log));
+    // Dropping the runtime would wait indefinitely for a blocking task on a stalled disk.
+    runtime.shutdown_timeout(RUNTIME_STOP_TIMEOUT);
+    code
 }
 
 /// Prints why the node cannot start, and reports it to the running process in an upgrade.
@@ -153,11 +162,11 @@ async fn serve(
     };
     let binary = Takeover::binary(takeover.as_deref());
     let last_good = match &config.last_good {
-        Some(store) if UserNames::lack_record(&plan) => store.peek(config.path),
+        Some(store) if EditChecks::need_last_good(&plan) => store.peek(config.path),
         _ => None,
     };
     let run_loop = RunLoop {
-        earlier_users: last_good.map(|plan| users_of(&plan)).unwrap_or_default(),
+        last_good_rules: last_good.map(|plan| RuleSummary::of(&plan)),
         takeover: takeover.clone(),
         config_from_pipe: config.watcher.is_none(),
         requires_revision: false,

@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, join_all};
 use tidegate_admin::problems::Problem;
 use tidegate_base::common::metrics::Sink;
+use tidegate_cluster::state::DiskActivity;
 use tidegate_config::Plan;
 
 use super::{InheritedState, LoadedState};
@@ -57,6 +58,11 @@ pub(crate) trait Service: Send + Sync {
     /// it during an upgrade, and reports its failed writes.
     fn state_file(&self) -> Option<Arc<StateFile>> {
         None
+    }
+
+    /// The service's disk access other than its [`Service::state_file`]. The node reports stalls.
+    fn disk_activities(&self) -> Vec<DiskActivity> {
+        Vec::new()
     }
 
     fn metrics(&self, _out: &mut dyn Sink) {}
@@ -206,6 +212,11 @@ impl Services {
 
     pub(crate) fn state_files(&self) -> Vec<Arc<StateFile>> {
         self.0.iter().filter_map(|service| service.state_file()).collect()
+    }
+
+    pub(crate) fn disk_activities(&self) -> Vec<DiskActivity> {
+        let files = self.state_files().into_iter().map(|file| file.disk_activity());
+        files.chain(self.0.iter().flat_map(|service| service.disk_activities())).collect()
     }
 
     pub(crate) fn loaded_state(&self) -> LoadedState {

@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use std::{fs, io};
 
+use tidegate_base::common::file::retry_transient;
 use tidegate_base::common::whole_file::{self, Access};
 use tidegate_cluster::{MemberState, MemberView};
 use tidegate_net::tls::{TicketKeys, TicketSecret};
@@ -15,8 +16,6 @@ use crate::listeners::quic_addresses;
 use crate::state::{NodeHandles, Tasks, Ticks};
 use crate::storage::registry::{Item, QUIC_SECRET};
 use crate::storage::state_file::{self, SaveOutcome, SavePolicy, StateFile, StateSource};
-
-const LOG_TARGET: &str = "tidegate::node::quic";
 
 const POLICY: SavePolicy = SavePolicy {
     failure_message: "cannot save the QUIC reset key",
@@ -35,9 +34,13 @@ pub(crate) struct QuicResets {
     file: Arc<StateFile<StoredSecret>>,
 }
 
-/// The stateless reset secret in `state_dir`. It is loaded when a rule first enables HTTP/3.
-#[derive(Default)]
-struct StoredSecret(OnceLock<Option<TicketSecret>>);
+/// The stateless reset secret in `state_dir`.
+struct StoredSecret {
+    /// It is read at startup, so that a reload that enables HTTP/3 does not wait for the disk.
+    loaded: Option<TicketSecret>,
+    /// Set when a rule first enables HTTP/3.
+    in_use: OnceLock<TicketSecret>,
+}
 
 /// Keeps the reset policy up to date, and releases the inboxes of old processes.
 async fn maintain_quic(resets: Weak<QuicResets>, ticks: Ticks) {
@@ -56,7 +59,9 @@ impl QuicResets {
         tickets: Arc<TicketKeys>,
     ) -> Self {
         let dir = node.config.boot_plan.state_dir.clone();
-        let file = StateFile::new(dir, POLICY, StoredSecret::default());
+        let secret =
+            StoredSecret { loaded: dir.as_deref().and_then(load), in_use: OnceLock::new() };
+        let file = StateFile::new(dir, POLICY, secret);
         QuicResets { node, quic_router, tickets, file }
     }
 
@@ -82,32 +87,28 @@ impl QuicResets {
 
     /// The secrets for stateless resets, starting with the most durable. A cluster's ticket secrets
     /// outlast any single node, a stored secret persists across restarts, and local ticket secrets
-    /// only across upgrades. The first call loads or creates the stored secret.
+    /// only across upgrades.
     fn reset_secrets(&self) -> Vec<TicketSecret> {
         let tickets = self.tickets.current();
         let mut secrets = tickets.secrets.clone();
         // Move the secret that encrypts new tickets to the front.
         secrets.sort_by_key(|secret| Some(secret.id) != tickets.sealing);
-        let StoredSecret(cell) = self.file.source();
-        let is_first_use = cell.get().is_none();
-        let stored = cell.get_or_init(|| {
-            let dir = self.file.dir()?;
-            // After an upgrade, the directory belongs to the new process.
-            if self.node.phase.is_superseded() {
-                return None;
-            }
-            load_or_create(dir)
-                .inspect_err(|error| tracing::warn!(target: LOG_TARGET, %error, "cannot store the QUIC reset key"))
-                .ok()
-        });
-        // The `StateFile` repairs a new file only after it has written that file itself.
-        if is_first_use {
-            self.file.mark_changed();
-        }
-        if let Some(stored) = stored {
+        if let Some(stored) = self.stored_secret() {
             secrets.insert(if tickets.shared { secrets.len() } else { 0 }, stored.clone());
         }
         secrets
+    }
+
+    /// Returns the secret of `state_dir`. A missing or damaged file is replaced in the background.
+    fn stored_secret(&self) -> Option<&TicketSecret> {
+        let StoredSecret { loaded, in_use } = self.file.source();
+        if in_use.get().is_none() && self.file.dir().is_some() {
+            let create = || TicketSecret::new(0, rand::random());
+            in_use.get_or_init(|| loaded.clone().unwrap_or_else(create));
+            // The `StateFile` repairs a file only after it has written that file itself.
+            self.file.mark_changed();
+        }
+        in_use.get()
     }
 }
 
@@ -130,20 +131,16 @@ impl StateSource for StoredSecret {
     }
 
     fn write(&self, dir: &Path) -> io::Result<SaveOutcome> {
-        let Some(Some(secret)) = self.0.get() else { return Ok(SaveOutcome::NothingToSave) };
+        let Some(secret) = self.in_use.get() else { return Ok(SaveOutcome::NothingToSave) };
         save(dir, secret).map(|()| SaveOutcome::Written)
     }
 }
 
-/// Reads the secret in `dir`. A missing or damaged file is replaced.
-pub(crate) fn load_or_create(dir: &Path) -> io::Result<TicketSecret> {
+/// Reads the secret in `dir`, unless its file is missing or damaged.
+pub(crate) fn load(dir: &Path) -> Option<TicketSecret> {
     let path = QUIC_SECRET.path(dir);
-    if let Some(secret) = fs::read(&path).ok().and_then(|bytes| bytes.try_into().ok()) {
-        return Ok(TicketSecret::new(0, secret));
-    }
-    let secret = TicketSecret::new(0, rand::random());
-    save(dir, &secret)?;
-    Ok(secret)
+    let secret = retry_transient(&path, || fs::read(&path)).ok()?.try_into().ok()?;
+    Some(TicketSecret::new(0, secret))
 }
 
 fn save(dir: &Path, secret: &TicketSecret) -> io::Result<()> {
@@ -159,9 +156,10 @@ mod tests {
     fn secret_persists_until_its_file_is_damaged() {
         let dir = tempfile::tempdir().unwrap();
         let state_dir = dir.path().join("state");
-        let first = load_or_create(&state_dir).unwrap();
-        assert_eq!(load_or_create(&state_dir).unwrap(), first);
+        let secret = TicketSecret::new(0, rand::random());
+        save(&state_dir, &secret).unwrap();
+        assert_eq!(load(&state_dir), Some(secret));
         fs::write(QUIC_SECRET.path(&state_dir), "").unwrap();
-        assert_ne!(load_or_create(&state_dir).unwrap(), first);
+        assert_eq!(load(&state_dir), None);
     }
 }

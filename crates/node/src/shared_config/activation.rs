@@ -7,11 +7,14 @@ use std::sync::atomic::Ordering::Relaxed;
 use bytes::Bytes;
 use tidegate_admin::problems::LIST_ERRORS_HINT;
 use tidegate_base::common::events::EventKind;
+use tidegate_base::common::file::ReadFailures;
 use tidegate_base::common::text::first_fault;
 use tidegate_cluster::replication::quorum::Decision;
-use tidegate_cluster::replication::{History, Objection, RECENT_REVISIONS, Revision, Store};
-use tidegate_config::Plan;
+use tidegate_cluster::replication::{
+    Digest, History, Objection, RECENT_REVISIONS, Revision, Store,
+};
 use tidegate_config::bundle::{Bundle, Extraction};
+use tidegate_config::{Plan, SharedRules};
 use tidegate_proxy::Workers;
 use tidegate_proxy::upstream::Carryover;
 use tokio::sync::MutexGuard;
@@ -73,16 +76,23 @@ impl Replicator {
     }
 
     /// Extracts a bundle and validates it against this node's settings. Once the node is serving,
-    /// the caller must hold the lock.
-    pub(super) async fn stage(&self, payload: Bytes, mode: Extraction) -> Result<Staged, String> {
-        let (files, base) = (self.shared.files.clone(), self.node.config.plan());
+    /// the caller must hold the lock. A failure of the disk is [`Objection::Unavailable`].
+    pub(super) async fn stage(
+        &self,
+        payload: Bytes,
+        mode: Extraction,
+    ) -> Result<Staged, Objection> {
         self.shared.needs_cleanup.store(true, Relaxed);
+        let rules = match self.extract(payload.clone(), mode).await {
+            // The files may be present already, which lets a node with a stalled disk roll back.
+            Err(objection @ Objection::Unavailable(_)) if mode == Extraction::Write => {
+                self.extract(payload.clone(), Extraction::ReadOnly).await.map_err(|_| objection)?
+            }
+            result => result?,
+        };
+        let (rules, base) = (Arc::new(rules), self.node.config.plan());
         let proposed = self.shared.proposed.lock().upgrade();
         let staged = run_blocking(move || {
-            let bundle = Bundle::parse(&payload).map_err(|error| error.to_string())?;
-            let rules = files.extract(bundle, mode);
-            let rules =
-                Arc::new(rules.map_err(|error| format!("cannot extract the bundle: {error}"))?);
             if let Some(staged) = proposed.filter(|staged| staged.is_current(&payload, &base)) {
                 return Ok(Staged::clone(&staged));
             }
@@ -92,16 +102,47 @@ impl Replicator {
             let warnings = validation_warnings(&warnings, "");
             Ok(Staged { payload, rules, base, plan: Arc::new(plan), warnings })
         });
-        staged.await.map_err(|mut error| {
-            error.truncate(error.floor_char_boundary(MAX_ERROR_BYTES));
-            error
-        })
+        staged.await.map_err(rejection)
     }
 
-    /// Reads the stored payload of `revision`.
-    pub(super) async fn stored_payload(&self, revision: &Revision) -> Result<Bytes, String> {
-        let (store, digest) = (self.shared.store.clone(), revision.digest.clone());
-        run_blocking(move || store.payload(&digest).map_err(|error| error.to_string())).await
+    async fn extract(&self, payload: Bytes, mode: Extraction) -> Result<SharedRules, Objection> {
+        let parse = move || Bundle::parse(&payload).map_err(|error| error.to_string());
+        let bundle = run_blocking(parse).await.map_err(rejection)?;
+        let files = self.shared.files.clone();
+        let extract = move || files.extract(bundle, mode);
+        let result = match mode {
+            Extraction::Write => self.shared.disk.write(extract).await,
+            Extraction::ReadOnly => self.shared.disk.read(extract).await.flatten(),
+        };
+        result
+            .map_err(|error| Objection::Unavailable(format!("cannot extract the bundle: {error}")))
+    }
+
+    /// Reads the stored payload with `digest`.
+    pub(super) async fn stored_payload(&self, digest: &Digest) -> Result<Bytes, String> {
+        let digest = digest.clone();
+        let payload = self.read_store(move |store| store.payload(&digest)).await?;
+        payload.map_err(|error| error.to_string())
+    }
+
+    /// The `digests` that have no stored payload. A disk that does not respond has none to report.
+    pub(super) async fn missing_payloads(&self, mut digests: Vec<Digest>) -> Vec<Digest> {
+        let missing = self.read_store(move |store| {
+            digests.retain(|digest| !store.has_payload(digest));
+            digests
+        });
+        missing.await.unwrap_or_default()
+    }
+
+    /// Runs `read` off the control thread. Fails if the disk does not respond.
+    pub(super) async fn read_store<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&Store) -> T + Send + 'static,
+    ) -> Result<T, String> {
+        let store = self.shared.store.clone();
+        let result = self.shared.disk.read(move || read(&store)).await;
+        result
+            .map_err(|error| format!("cannot read {}: {error}", self.shared.store.dir().display()))
     }
 
     /// Runs `write` off the control thread, and describes its error.
@@ -110,11 +151,10 @@ impl Replicator {
         write: impl FnOnce(&Store) -> io::Result<()> + Send + 'static,
     ) -> Result<(), String> {
         let store = self.shared.store.clone();
-        run_blocking(move || {
-            write(&store)
-                .map_err(|error| format!("cannot write to {}: {error}", store.dir().display()))
+        let result = self.shared.disk.write(move || write(&store)).await;
+        result.map_err(|error| {
+            format!("cannot write to {}: {error}", self.shared.store.dir().display())
         })
-        .await
     }
 
     /// Stores `history` and makes it the committed one, unless the node has a newer one.
@@ -133,8 +173,8 @@ impl Replicator {
         }
         let has_skipped = history.parent() != previous.as_ref().map(History::head);
         // A new node may not have copied the bundle that now stops being a recent one.
-        let aged = history.older().first();
-        let lacks_bundle = aged.is_some_and(|aged| !self.shared.store.has_payload(&aged.digest));
+        let aged = history.older().first().map(|aged| aged.digest.clone());
+        let lacks_bundle = !self.missing_payloads(Vec::from_iter(aged)).await.is_empty();
         let (stored, bytes, head) = (history.clone(), payload.clone(), history.head().clone());
         let result = self.write_store(move |store| store.save(&stored, &bytes)).await;
         *self.shared.store_error.lock() = result.clone().err();
@@ -221,20 +261,36 @@ impl Replicator {
         Ok(match desired {
             // The node's own rules may be long outdated, so they do not replace a damaged revision.
             None if self.shared.was_damaged => {
-                (self.shared.file_plan().without_rules(), ActiveRules::Nothing)
+                (self.read_file_plan()?.without_rules(), ActiveRules::Nothing)
             }
-            None => (self.shared.file_plan(), ActiveRules::File),
+            None => (self.read_file_plan()?, ActiveRules::File),
             Some(revision) => {
                 let staged = match staged {
                     // The validated plan can be reused only if it was built on the plan that is
                     // still running.
                     Some(staged) if Arc::ptr_eq(&staged.base, &self.node.config.plan()) => staged,
-                    Some(staged) => self.stage(staged.payload, mode).await?,
-                    None => self.stage(self.stored_payload(&revision).await?, mode).await?,
+                    outdated => {
+                        let payload = match outdated {
+                            Some(staged) => staged.payload,
+                            None => self.stored_payload(&revision.digest).await?,
+                        };
+                        let staged = self.stage(payload, mode).await;
+                        staged.map_err(|objection| objection.message().to_owned())?
+                    }
                 };
                 (Plan::clone(&staged.plan), ActiveRules::Revision(Box::new(revision), staged.rules))
             }
         })
+    }
+
+    /// The plan of the node's own file. A transient read error fails it, because the plan would treat
+    /// that file as unusable.
+    fn read_file_plan(&self) -> Result<Plan, String> {
+        let (plan, failures) = ReadFailures::during(|| self.shared.file_plan());
+        match failures.transient.first_key_value() {
+            Some((file, error)) => Err(format!("{} cannot be read: {error}", file.display())),
+            None => Ok(plan),
+        }
     }
 
     /// Loads the desired rules, makes the node run them, and reports the change. A rollback also
@@ -314,18 +370,25 @@ impl Replicator {
             return;
         }
         *self.shared.probation.lock() = None;
-        let (store, files) = (self.shared.store.clone(), self.shared.files.clone());
-        let pruning = tokio::task::spawn_blocking(move || {
+        let files = self.shared.files.clone();
+        let pruning = self.write_store(move |store| {
             digests.extend(history.iter().flat_map(|history| store.older_payloads(history)));
             store.prune(&digests);
             files.prune(rules.as_deref());
+            Ok(())
         });
-        // Leftover files only waste space.
-        let _ = pruning.await;
+        if pruning.await.is_err() {
+            self.shared.needs_cleanup.store(true, Relaxed);
+        }
     }
 }
 
-/// Runs `task` off the control thread, which must keep serving probes.
+fn rejection(mut error: String) -> Objection {
+    error.truncate(error.floor_char_boundary(MAX_ERROR_BYTES));
+    Objection::Rejected(error)
+}
+
+/// Runs the computation `task` off the control thread, which must keep serving probes.
 pub(super) async fn run_blocking<T: Send + 'static>(
     task: impl FnOnce() -> Result<T, String> + Send + 'static,
 ) -> Result<T, String> {

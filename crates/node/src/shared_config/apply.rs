@@ -27,7 +27,7 @@ use super::report::{self, Differences, Recorder};
 use super::restored_access::check_access;
 use super::revision_diff::find_revision;
 use super::traffic_guard::GUARDED;
-use crate::change::user_names::check_user_names;
+use crate::change::edit_checks::RuleSummary;
 use crate::services::readiness::FirstChange;
 
 const LOG_TARGET: &str = "tidegate::node::shared_config::apply";
@@ -97,14 +97,20 @@ impl Replicator {
         let guard = self.lock().await.map_err(unavailable)?;
         // The difference must be relative to the revision that the survey may have just fetched.
         let _ = self.converge(&guard).await;
-        let staged = self.stage(payload.clone(), Extraction::Write).await;
-        drop(guard);
-        let staged = staged.and_then(|staged| staged.reject_unsafe(restores.is_some()));
+        let staged = match self.stage(payload.clone(), Extraction::Write).await {
+            Ok(staged) => staged.reject_unsafe(restores.is_some()),
+            Err(Objection::Unavailable(error)) => return Err(bad_local_disk(error)),
+            Err(objection) => Err(objection.message().to_owned()),
+        };
         let staged = staged.map(Arc::new).map_err(|errors| {
             // The earlier rules may not fit the files that a rollback has kept.
             let notice = kept_notice.as_ref().map(|text| format!("\n{text}")).unwrap_or_default();
             CommandError::Invalid(format!("the configuration is invalid:\n{errors}{notice}"))
         })?;
+        // A change cannot proceed without its coordinator, so no peer is reserved before this check.
+        let bundle = payload.clone();
+        self.write_store(move |store| store.prepare(&bundle)).await.map_err(bad_local_disk)?;
+        drop(guard);
         *self.shared.proposed.lock() = Arc::downgrade(&staged);
         let (base, plan) = (Arc::clone(&staged.base), Arc::clone(&staged.plan));
         let may_remove =
@@ -119,9 +125,7 @@ impl Replicator {
                 }
                 // A rollback returns to earlier names, and cannot state their prefix.
                 Some(_) => None,
-                None => {
-                    check_user_names(&base, &plan).and_then(|()| plan.check_exceptions(&base)).err()
-                }
+                None => RuleSummary::of(&base).check_edit(&plan).err(),
             };
             let objection = users.into_iter().chain(removal).reduce(join_errors);
             Ok((Differences::between(&base, &plan), objection))
@@ -389,6 +393,13 @@ impl Replicator {
 async fn normalize(bundle: Bytes) -> Result<Bytes, CommandError> {
     let encode = move || Bundle::parse(&bundle).and_then(|b| b.encode()).map_err(|e| e.to_string());
     run_blocking(encode).await.map(Bytes::from).map_err(CommandError::Invalid)
+}
+
+/// The error of a coordinator that cannot use its disk.
+fn bad_local_disk(error: String) -> CommandError {
+    CommandError::Conflict(format!(
+        "this node {error}; fix its disk, or run the command on another node with `--allow-missing`"
+    ))
 }
 
 fn join_errors(first: String, second: String) -> String {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use tidegate_admin::problems::{Problem, ProblemCode};
 use tidegate_base::common::metrics::Sink;
+use tidegate_cluster::state::DiskActivity;
 use tidegate_config::Plan;
 
 use super::activation::Replicator;
@@ -57,6 +58,14 @@ impl Service for Arc<SharedConfigService> {
             (Some(shared), UpgradeCheck::Launch) if shared.has_pending_change() => {
                 Err(CHANGE_IN_PROGRESS.to_owned())
             }
+            // A stalled write could later replace the votes of the new process.
+            (Some(shared), UpgradeCheck::Launch) => {
+                shared.disk.check_responsive().map_err(|error| {
+                    format!(
+                        "cannot store the shared configuration: {error}; fix the disk, and retry"
+                    )
+                })
+            }
             (_, UpgradeCheck::Successor(next)) => {
                 check_successor(self.shared_config.as_deref(), &self.config.plan(), next)
             }
@@ -74,6 +83,10 @@ impl Service for Arc<SharedConfigService> {
 
     fn report_loaded(&self, state: &mut LoadedState) {
         state.revision = self.shared_config.as_deref().map(running_revision);
+    }
+
+    fn disk_activities(&self) -> Vec<DiskActivity> {
+        self.shared_config.iter().flat_map(|shared| shared.disk.activities()).collect()
     }
 
     fn metrics(&self, out: &mut dyn Sink) {

@@ -13,6 +13,7 @@
 
 mod activation;
 mod apply;
+mod disk;
 mod earlier_files;
 mod lifecycle;
 mod older_revisions;

@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use rand::seq::SliceRandom as _;
 use tidegate_cluster::MemberView;
-use tidegate_cluster::replication::{History, Request, Response};
+use tidegate_cluster::replication::{Digest, History, Request, Response};
 
 use super::activation::Replicator;
 use crate::storage::changes::SCAN_INTERVAL;
@@ -64,16 +64,21 @@ impl Replicator {
             return Err("its response is invalid".to_owned());
         };
         let Some(history) = self.store_records(&records).await? else { return Ok(()) };
-        let store = &self.shared.store;
         // Each stored bundle leaves less room for older ones, so the list is computed again.
-        while let Some(digest) =
-            store.older_payloads(&history).into_iter().find(|digest| !store.has_payload(digest))
+        while let Some(digest) = self.next_missing_payload(history.clone()).await?
             && let Some(payload) = self.fetch_payload(peer, &digest).await
         {
             let _guard = self.lock().await.map_err(|e| e.message().to_owned())?;
             self.write_store(move |store| store.save_payload(&payload)).await?;
         }
         Ok(())
+    }
+
+    async fn next_missing_payload(&self, history: History) -> Result<Option<Digest>, String> {
+        self.read_store(move |store| {
+            store.older_payloads(&history).into_iter().find(|digest| !store.has_payload(digest))
+        })
+        .await
     }
 
     /// Completes the committed history with `records`, and returns it.

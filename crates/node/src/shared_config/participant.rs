@@ -11,7 +11,7 @@ use tidegate_cluster::replication::{
 };
 use tidegate_config::bundle::Extraction;
 
-use super::activation::{Replicator, run_blocking};
+use super::activation::Replicator;
 use super::services::{Service, fail_pending_checks, find_lost, has_pending_checks, services};
 use super::state::Probation;
 use super::traffic_guard::{GUARDED, TrafficGuard};
@@ -81,14 +81,11 @@ impl Replicator {
             }
             Request::History => {
                 let history = self.committed_history()?;
-                let payload = self.stored_payload(history.head()).await;
+                let payload = self.stored_payload(&history.head().digest).await;
                 return Ok((Response::History(history), payload.map_err(Objection::Unavailable)?));
             }
             Request::Fetch(digest) => {
-                let store = self.shared.store.clone();
-                let payload =
-                    run_blocking(move || store.payload(&digest).map_err(|e| e.to_string()));
-                let payload = payload.await.map_err(Objection::Unavailable)?;
+                let payload = self.stored_payload(&digest).await.map_err(Objection::Unavailable)?;
                 return Ok((Response::Done { warnings: Vec::new() }, payload));
             }
             Request::Quorum(request) => {
@@ -137,22 +134,21 @@ impl Replicator {
             self.shared.replica.lock().reserve(time::now(), proposal)?;
         }
         let _guard = self.lock().await?;
-        let mut staged = self.stage(payload.clone(), Extraction::Write).await;
+        let mut staged = self.stage(payload.clone(), Extraction::Write).await?;
         // A dry run does not say whether it is a rollback, so it reports unsafe rules as warnings.
         if let Some(proposal) = &proposal {
             let is_rollback = proposal.head().restores.is_some();
-            staged = staged.and_then(|staged| staged.reject_unsafe(is_rollback));
+            staged = staged.reject_unsafe(is_rollback).map_err(Objection::Rejected)?;
         }
-        let staged = staged.map_err(Objection::Rejected)?;
         let checked = self.check.check_change(Change::Apply(&staged.plan)).await;
         let changes = checked.map_err(Objection::Rejected)?;
         self.activator.try_plan(&staged.plan).await.map_err(Objection::Rejected)?;
         let mut warnings = [changes.routing, staged.warnings.clone()].concat();
         warnings.extend(changes.unresolved_names);
-        // Writing now finds a full disk before any node activates the revision, also in a dry run.
-        self.write_store(move |store| store.prepare(&payload))
-            .await
-            .map_err(Objection::Rejected)?;
+        // Writing now finds a bad disk before any node activates the revision, also in a dry run.
+        // It says nothing about the bundle, so the node counts as missing, like a failed node.
+        let prepared = self.write_store(move |store| store.prepare(&payload)).await;
+        prepared.map_err(Objection::Unavailable)?;
         if let Some(proposal) = proposal {
             self.shared.replica.lock().accept(time::now(), proposal.head().id, staged)?;
         }

@@ -184,6 +184,13 @@ impl Replicator {
         let promises = self.broadcast(poll, &electorate, round.prepare(), |_| Bytes::new()).await;
         let value = round.select(&promises, own).ok_or(RoundFailure::NotProposed)?;
         let is_own = value.id == own_id;
+        // A node with a bad disk sends its status but no promise. New voters must not depend on it.
+        let unable = electorate.iter().copied().filter(|id| !promises.contains_key(id)).collect();
+        let has_new_voters =
+            poll.survey.base.as_ref().is_none_or(|base| base.voters != value.voters);
+        if is_own && has_new_voters && !poll.survey.has_working_majority(&value.voters, &unable) {
+            return Err(RoundFailure::NotProposed);
+        }
 
         // Every voter stores a new bundle, so that it is as durable as the decision.
         let decided = poll.survey.base.as_ref().and_then(Decision::head);

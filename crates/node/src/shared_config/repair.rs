@@ -13,7 +13,7 @@ use tidegate_cluster::replication::{History, Store};
 use tidegate_config::SharedRules;
 use tidegate_config::bundle::{Bundle, FileDir};
 
-use super::activation::{Replicator, run_blocking};
+use super::activation::Replicator;
 use super::state::ActiveRules;
 
 const LOG_TARGET: &str = "tidegate::node::shared_config::repair";
@@ -50,19 +50,18 @@ impl Replicator {
         self.restore_votes().await;
         let Some(expected) = self.expected_files() else { return };
         let verified = self.shared.verified_files.lock().take();
-        let result = run_blocking(move || {
+        let result = self.shared.disk.write(move || {
             // Taken first, so that a change during the repair is noticed in the next round.
             let fingerprint = expected.fingerprint();
-            if Some(fingerprint) != verified {
+            if Some(fingerprint) != verified && expected.restore()? {
                 let dir = expected.store.dir().display();
-                let describe = |error| format!("cannot restore the files in {dir}: {error}");
-                if expected.restore().map_err(describe)? {
-                    tracing::warn!(target: LOG_TARGET, %dir, "restored missing or changed files of the revision");
-                }
+                tracing::warn!(target: LOG_TARGET, %dir, "restored missing or changed files of the revision");
             }
             Ok(fingerprint)
         });
-        let result = result.await;
+        let result = result.await.map_err(|error| {
+            format!("cannot restore the files in {}: {error}", self.shared.store.dir().display())
+        });
         *self.shared.verified_files.lock() = result.clone().ok();
         let error = result.err();
         let previous = std::mem::replace(&mut *self.shared.store_error.lock(), error.clone());
@@ -75,12 +74,8 @@ impl Replicator {
     /// and logged only when it first occurs.
     async fn restore_votes(&self) {
         let acceptor = Arc::clone(&self.shared.acceptor);
-        let describe = |error| format!("cannot store its votes: {error}");
-        let error = run_blocking(move || acceptor.restore().map_err(describe)).await.err();
-        let previous = std::mem::replace(&mut *self.shared.acceptor_error.lock(), error.clone());
-        if let (None, Some(error)) = (previous, error) {
-            tracing::error!(target: LOG_TARGET, error, "this node cannot vote");
-        }
+        let error = self.shared.disk.write_votes(move || acceptor.restore()).await.err();
+        self.record_vote_error(error.map(|error| format!("cannot store its votes: {error}")));
     }
 
     fn expected_files(&self) -> Option<Expected> {

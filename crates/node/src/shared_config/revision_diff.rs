@@ -30,7 +30,8 @@ impl Replicator {
         })?;
         let mut plans = Vec::new();
         for (number, payload) in payloads {
-            let staged = self.stage(payload, Extraction::Write).await.map_err(|errors| {
+            let staged = self.stage(payload, Extraction::Write).await.map_err(|objection| {
+                let errors = objection.message();
                 CommandError::Conflict(format!(
                     "this node cannot load revision {number}:\n{errors}"
                 ))

@@ -21,6 +21,7 @@ use tidegate_proxy::jwt_keys::KeyLocation;
 use tidegate_proxy::upstream::Carryover;
 use tokio::sync::Notify;
 
+use super::disk::RevisionDisk;
 use super::services::Service;
 use crate::storage::registry::{REVISION_MARKER, REVISIONS};
 
@@ -41,6 +42,8 @@ pub enum SharedConfigError {
 pub(crate) struct SharedConfig {
     pub(super) store: Store,
     pub(super) files: FileDir,
+    /// After startup, all access to the files goes through it.
+    pub(super) disk: RevisionDisk,
     /// The path of the `REVISION_MARKER` file.
     pub(super) marker: PathBuf,
     pub(crate) channel: Arc<Channel>,
@@ -163,6 +166,7 @@ impl SharedConfig {
             highest_round: AtomicU64::new(0),
             acceptor_error: Mutex::default(),
             store,
+            disk: RevisionDisk::default(),
             marker,
             channel: Arc::new(Channel::new(
                 REPLICATION_PROTOCOL,

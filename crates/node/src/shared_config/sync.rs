@@ -17,7 +17,7 @@ use tidegate_cluster::replication::{Digest, History, Objection, PeerStatus, Requ
 use tidegate_cluster::{MemberView, StartupSync};
 use tokio::time::{sleep, timeout_at};
 
-use super::activation::{Replicator, run_blocking};
+use super::activation::Replicator;
 use crate::peers::exchange::{Exchange, Outcome, Topic, digest_of};
 use crate::peers::fanout;
 use crate::storage::changes::{ChangeCursor, SCAN_INTERVAL};
@@ -283,14 +283,14 @@ impl Replicator {
     async fn backfill(&self) -> bool {
         let history = self.shared.replica.lock().history().map(History::recent);
         let revisions = history.iter().flat_map(History::revisions);
-        let missing: Vec<_> =
-            revisions.filter(|r| !self.shared.store.has_payload(&r.digest)).collect();
-        let Some(revision) = missing.choose(&mut rand::rng()).copied() else { return false };
+        let digests = Vec::from_iter(revisions.map(|revision| revision.digest.clone()));
+        let missing = self.missing_payloads(digests).await;
+        let Some(digest) = missing.choose(&mut rand::rng()) else { return false };
         let mut peers = self.replicating_members();
         peers.retain(|member| member.is_live_peer());
         let source = peers.choose(&mut rand::rng());
         if let Some(source) = source {
-            self.copy_payload(source, &revision.digest).await;
+            self.copy_payload(source, digest).await;
         }
         true
     }
@@ -303,9 +303,7 @@ impl Replicator {
         };
         let Some(payload) = self.fetch_payload(source, digest).await else { return };
         let Ok(_guard) = self.lock().await else { return };
-        let store = self.shared.store.clone();
-        let saved = run_blocking(move || store.save_payload(&payload).map_err(|e| e.to_string()));
-        if let Err(error) = saved.await {
+        if let Err(error) = self.write_store(move |store| store.save_payload(&payload)).await {
             tracing::debug!(target: LOG_TARGET, error, "cannot store an earlier revision");
         }
     }

@@ -8,7 +8,7 @@ use tidegate_cluster::MemberView;
 use tidegate_cluster::replication::quorum::{Acceptor, Lifecycle, QuorumRequest, VoterStatus};
 use tidegate_cluster::replication::{Objection, PeerStatus, Request, Response};
 
-use super::activation::{Replicator, run_blocking};
+use super::activation::Replicator;
 
 const LOG_TARGET: &str = "tidegate::node::shared_config::voting";
 
@@ -18,9 +18,10 @@ impl Replicator {
         let acceptor = self.shared.acceptor.current();
         let lifecycle = if self.node.phase.is_draining() {
             Lifecycle::Stopping
-        } else if self.node.phase.is_serving() {
+        } else if self.node.phase.is_serving() && self.shared.acceptor_error.lock().is_none() {
             Lifecycle::Running
         } else {
+            // A new voter that cannot store its votes would only raise the size of a quorum.
             Lifecycle::Starting
         };
         let has_vote = acceptor.accepted.is_some();
@@ -54,22 +55,30 @@ impl Replicator {
         let guard = if payload.is_empty() { None } else { Some(self.lock().await?) };
         if guard.is_some() {
             let saved = self.write_store(move |store| store.save_payload(&payload)).await;
-            saved.map_err(Objection::Rejected)?;
+            saved.map_err(Objection::Unavailable)?;
         }
         check_owner()?;
         let acceptor = Arc::clone(&self.shared.acceptor);
         let previous = acceptor.current().rank();
-        let result = run_blocking(move || {
-            acceptor.handle(request).map_err(|error| format!("cannot store its vote: {error}"))
-        });
-        let result = result.await;
+        let result = self.shared.disk.write_votes(move || acceptor.handle(request)).await;
+        let result = result.map_err(|error| format!("cannot store its votes: {error}"));
         if self.shared.acceptor.current().rank() != previous {
+            // If the write has failed, the new decision exists only in memory.
+            self.record_vote_error(result.as_ref().err().cloned());
             self.shared.needs_cleanup.store(true, Relaxed);
             self.shared.wake.notify_one();
         }
         // A successor that has started in the meantime may not have read this vote.
         check_owner()?;
-        result.map_err(Objection::Rejected)
+        result.map_err(Objection::Unavailable)
+    }
+
+    /// Publishes why the acceptor's file is outdated, and logs the start of that state.
+    pub(super) fn record_vote_error(&self, error: Option<String>) {
+        let previous = std::mem::replace(&mut *self.shared.acceptor_error.lock(), error.clone());
+        if let (None, Some(error)) = (previous, error) {
+            tracing::error!(target: LOG_TARGET, error, "this node cannot vote");
+        }
     }
 
     /// Sends `request` to the acceptor of `member`, which may be this node.

@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use std::{fs, io};
 
+use tidegate_base::common::file::retry_transient;
 use tidegate_base::common::whole_file::{self, Access};
 use tidegate_cluster::transport::keyring::Keyring;
 use tidegate_config::Plan;
@@ -32,30 +33,35 @@ pub(crate) fn install_keys(keys: &SessionKeys, keyring: &Keyring) {
     keys.publish(&Vec::from_iter(secrets));
 }
 
-/// The secret of a node without a cluster. It is loaded or created when a plan first has sign-in.
+/// The secret of a node without a cluster. It is created when a plan first has sign-in.
 pub(crate) struct StandaloneSecret {
     node: Arc<NodeHandles>,
     sessions: Arc<Sessions>,
     file: Arc<StateFile<StoredSecret>>,
 }
 
-#[derive(Default)]
-struct StoredSecret(OnceLock<[u8; 32]>);
+struct StoredSecret {
+    /// It is read at startup, so that a reload that enables sign-in does not wait for the disk.
+    loaded: Option<[u8; 32]>,
+    in_use: OnceLock<[u8; 32]>,
+}
 
 impl StandaloneSecret {
     pub(crate) fn new(node: Arc<NodeHandles>, sessions: Arc<Sessions>) -> Arc<Self> {
         let plan = &node.config.boot_plan;
         let dir = if plan.cluster.is_none() { plan.state_dir.clone() } else { None };
-        let file = StateFile::new(dir, POLICY, StoredSecret::default());
+        let secret =
+            StoredSecret { loaded: dir.as_deref().and_then(read), in_use: OnceLock::new() };
+        let file = StateFile::new(dir, POLICY, secret);
         Arc::new(StandaloneSecret { node, sessions, file })
     }
 
     async fn activate(&self) {
-        let (Some(dir), StoredSecret(cell)) = (self.file.dir(), self.file.source()) else { return };
-        if cell.get().is_some() {
+        let StoredSecret { loaded, in_use } = self.file.source();
+        if self.file.dir().is_none() || in_use.get().is_some() {
             return;
         }
-        let secret = *cell.get_or_init(|| read(dir).unwrap_or_else(rand::random));
+        let secret = *in_use.get_or_init(|| loaded.unwrap_or_else(rand::random));
         self.sessions.keys.publish(&[SessionSecret { secret, retired_at: None }]);
         self.file.mark_changed();
         // The new process of an upgrade saves the secret once it owns the directory.
@@ -87,7 +93,7 @@ impl StateSource for StoredSecret {
     }
 
     fn write(&self, dir: &Path) -> io::Result<SaveOutcome> {
-        let Some(secret) = self.0.get() else { return Ok(SaveOutcome::NothingToSave) };
+        let Some(secret) = self.in_use.get() else { return Ok(SaveOutcome::NothingToSave) };
         state_file::create_dir(dir)?;
         whole_file::replace(&SESSION_SECRET.path(dir), secret, Access::PRIVATE)?;
         Ok(SaveOutcome::Written)
@@ -97,7 +103,7 @@ impl StateSource for StoredSecret {
 /// Returns `None` if the file is missing or damaged.
 fn read(dir: &Path) -> Option<[u8; 32]> {
     let path = SESSION_SECRET.path(dir);
-    let error = match fs::read(&path).map(<[u8; 32]>::try_from) {
+    let error = match retry_transient(&path, || fs::read(&path)).map(<[u8; 32]>::try_from) {
         Ok(Ok(secret)) => return Some(secret),
         Err(error) if error.kind() == io::ErrorKind::NotFound => return None,
         Ok(Err(bytes)) => format!("the file has {} bytes instead of 32", bytes.len()),

@@ -13,6 +13,7 @@ use std::{fs, thread};
 use parking_lot::Mutex;
 use tidegate_admin::problems::{Problem, ProblemCode};
 use tidegate_base::common::time;
+use tidegate_cluster::state::DiskActivity;
 
 use super::changes::{ChangeCursor, SCAN_INTERVAL, StateChanges};
 use super::git_ignore::exclude_state;
@@ -39,6 +40,7 @@ pub(crate) struct StateMonitor {
     damaged: Mutex<BTreeMap<&'static str, PathBuf>>,
     has_expired_overrides: AtomicBool,
     has_loss_notice: AtomicBool,
+    activity: DiskActivity,
 }
 
 impl StateMonitor {
@@ -54,7 +56,23 @@ impl StateMonitor {
             damaged: Mutex::default(),
             has_expired_overrides: AtomicBool::new(false),
             has_loss_notice: AtomicBool::new(false),
+            activity: DiskActivity::default(),
         }
+    }
+
+    fn check(&self, rotated_keys: &mut ChangeCursor) {
+        self.changes.scan(&self.dir, time::now() - self.phase.started);
+        let have_keys_changed = rotated_keys.take_change(&self.changes, &[ROTATED_KEYS]);
+        for file in &self.files {
+            // The source of the keys decides itself whether its file needs a repair.
+            if have_keys_changed && file.source().items().contains(&ROTATED_KEYS) {
+                file.mark_changed();
+            }
+            file.repair_if_lost();
+        }
+        // A repair may have created the directory again. The stores report failed writes.
+        let _ = exclude_state(&self.dir);
+        self.find_reported_files();
     }
 
     fn find_reported_files(&self) {
@@ -88,6 +106,10 @@ impl Service for Arc<StateMonitor> {
             }
         }
         done()
+    }
+
+    fn disk_activities(&self) -> Vec<DiskActivity> {
+        vec![self.activity.clone()]
     }
 
     fn problems(&self) -> Vec<Problem> {
@@ -128,17 +150,6 @@ fn run(monitor: &Weak<StateMonitor>, ticks: Ticks) {
         if monitor.phase.is_draining() {
             return monitor.changes.clear();
         }
-        monitor.changes.scan(&monitor.dir, time::now() - monitor.phase.started);
-        let have_keys_changed = rotated_keys.take_change(&monitor.changes, &[ROTATED_KEYS]);
-        for file in &monitor.files {
-            // The source of the keys decides itself whether its file needs a repair.
-            if have_keys_changed && file.source().items().contains(&ROTATED_KEYS) {
-                file.mark_changed();
-            }
-            file.repair_if_lost();
-        }
-        // A repair may have created the directory again. The stores report failed writes.
-        let _ = exclude_state(&monitor.dir);
-        monitor.find_reported_files();
+        monitor.activity.track(|| monitor.check(&mut rotated_keys));
     }
 }

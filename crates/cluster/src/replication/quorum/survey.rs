@@ -116,15 +116,20 @@ impl Survey {
         }
         let current = self.base.as_ref().map(|base| &base.voters);
         let desired = self.desired_voters();
-        // Voters without a running majority could not even undo the change.
-        let running = desired.iter().filter(|v| self.responders.contains_key(&v.id)).count();
-        if 2 * running > desired.len() && current != Some(&desired) {
+        if self.has_working_majority(&desired, &BTreeSet::new()) && current != Some(&desired) {
             return Some(desired);
         }
         let rank = self.base.as_ref().map(Decision::rank);
         let has_vote =
             self.responders.values().any(|(_, status)| status.has_vote && status.decision == rank);
         if has_vote { current.cloned() } else { None }
+    }
+
+    /// Whether most of `voters` have responded and are not `unable` to vote. Voters without such a
+    /// majority must not be proposed, because they could not even undo the change.
+    pub fn has_working_majority(&self, voters: &[Voter], unable: &BTreeSet<VoterId>) -> bool {
+        let works = |id: &VoterId| self.responders.contains_key(id) && !unable.contains(id);
+        2 * voters.iter().filter(|voter| works(&voter.id)).count() > voters.len()
     }
 
     /// Whether `voter` is gone for good, because a new voter ID responded with its node ID or at its

@@ -18,8 +18,8 @@ use tidegate_base::common::{NodeId, time};
 use self::files::StateFiles;
 pub(crate) use self::requests::OverrideSaver;
 use self::requests::{SaveRequest, reply, serve_requests_for};
-use super::State;
 use super::dir::StateDir;
+use super::{DiskActivity, State};
 use crate::overrides::Overrides;
 
 /// Log target. It differs from the module path because `log.level` filters may name it.
@@ -43,9 +43,15 @@ pub struct WriterStatus {
     written: AtomicU64,
     errors: AtomicU64,
     last_error: Mutex<Option<String>>,
+    activity: DiskActivity,
 }
 
 impl WriterStatus {
+    /// The write in progress.
+    pub fn activity(&self) -> &DiskActivity {
+        &self.activity
+    }
+
     /// Records a write. Returns whether the previous write had failed.
     pub(crate) fn record(&self, result: &io::Result<()>) -> bool {
         let counter = if result.is_ok() { &self.written } else { &self.errors };
@@ -206,7 +212,8 @@ fn run_write_loop(shared: &Shared, files: &mut StateFiles<'_>) {
             (pending.stopping, std::mem::take(&mut pending.requests))
         };
         let Some(state) = &last_state else { continue };
-        let result = if stopping { files.write_all(state) } else { files.write(state) };
+        let write = || if stopping { files.write_all(state) } else { files.write(state) };
+        let result = shared.status.activity.track(write);
         shared.pending.lock().writing_since = None;
         shared.changed.notify_all();
         let was_failing = shared.status.record(&result);

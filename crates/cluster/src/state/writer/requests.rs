@@ -74,7 +74,8 @@ pub(super) fn serve_requests_for(delay: Duration, shared: &Shared, files: &mut S
         let requests = std::mem::take(&mut pending.requests);
         let keys = requests.iter().flat_map(|request| request.keys.iter().cloned());
         pending.writing_since = Some(time::now());
-        let result = MutexGuard::unlocked(&mut pending, || files.write_recent(keys));
+        let write = || shared.status.activity.track(|| files.write_recent(keys));
+        let result = MutexGuard::unlocked(&mut pending, write);
         pending.writing_since = None;
         shared.changed.notify_all();
         reply(requests, &result);

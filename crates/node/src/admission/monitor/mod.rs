@@ -27,6 +27,7 @@ use crate::services::{Hook, Service, Startup, done};
 use crate::shared_config::SharedConfig;
 use crate::state::{NodeHandles, Tasks};
 use crate::storage::changes::ChangeCursor;
+use crate::storage::disk_queue::DiskQueue;
 use crate::storage::registry::OWNER;
 
 const LOG_TARGET: &str = "tidegate::node::state_owner::monitor";
@@ -64,6 +65,7 @@ impl Service for Arc<OwnerService> {
 /// Keeps the record and its file current. Runs until the node is dropped.
 async fn maintain(service: Weak<OwnerService>) {
     let (mut has_failed, mut written, mut file) = (false, None, ChangeCursor::default());
+    let disk = DiskQueue::default();
     loop {
         let Some(service) = service.upgrade() else { return };
         service.update_record();
@@ -79,8 +81,7 @@ async fn maintain(service: Weak<OwnerService>) {
         drop(service);
         if is_due && let Some(dir) = dir {
             written = Some(record.clone());
-            let result = tokio::task::spawn_blocking(move || record.write(&dir)).await;
-            let error = result.ok().and_then(Result::err);
+            let error = disk.run(move || record.write(&dir)).await.flatten().err();
             if !has_failed && let Some(error) = &error {
                 tracing::warn!(target: LOG_TARGET, %error, "cannot record the cluster that owns `state_dir`");
             }

@@ -375,7 +375,7 @@ fn open_access_log(
     let Some(log) = &plan.access_log else { return Ok(None) };
     Ok(Some(match &previous.access_log {
         Some(open) if open.plan() == log && open.options() == options => Arc::clone(open),
-        _ => AccessLog::open_with(log, Arc::clone(options))?,
+        _ => route_logs::open_log(log, options)?,
     }))
 }
 

@@ -10,6 +10,7 @@ use crate::lifecycle::last_good::LastGoodSaver;
 use crate::lifecycle::requests::RunRequests;
 use crate::lifecycle::service_manager::StatusReporter;
 use crate::services::Services;
+use crate::storage::disk_queue::DiskQueue;
 
 pub(crate) struct Lifecycle {
     pub(crate) requests: Arc<RunRequests>,
@@ -48,11 +49,14 @@ impl Lifecycle {
             reload_status: core.reload_status.clone(),
             readiness: serving.readiness.clone(),
             processes: serving.processes.clone(),
+            access_file_disk: DiskQueue::default(),
         });
         let last_good = Arc::new(LastGoodSaver::new(
             core.node.config.clone(),
+            core.node.phase.clone(),
             core.reload_status.clone(),
             core.last_good_writes.clone(),
+            core.last_good_disk.clone(),
             stores.shared_config.clone(),
         ));
         Lifecycle { requests, shutdown, reporter, last_good }

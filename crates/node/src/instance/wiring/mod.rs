@@ -39,11 +39,14 @@ use crate::events::history::HistoryService;
 use crate::events::{EventRing, History};
 use crate::lifecycle::upgrade::{CommandGate, OldProcesses, TokenDelegate};
 use crate::listeners::{AssignedPorts, Listeners};
+use crate::services::descriptors::DescriptorMonitor;
 use crate::services::memory::MemoryMonitor;
 use crate::services::{Service, Services};
 use crate::state::{NodeHandles, ReloadLock};
+use crate::storage::disk_queue::DiskQueue;
 use crate::storage::disk_writes::DiskWriteStats;
 use crate::storage::monitor::StateMonitor;
+use crate::storage::stalls::StallMonitor;
 
 /// The threads, sockets and tables that the services share. Fields are dropped in this order, so
 /// the workers stop before gossip does.
@@ -68,6 +71,7 @@ pub(crate) struct Core {
     pub(super) reload_lock: Arc<ReloadLock>,
     pub(super) reload_status: Arc<ReloadStatus>,
     pub(super) last_good_writes: Arc<DiskWriteStats>,
+    pub(super) last_good_disk: Arc<DiskQueue>,
     /// When each current problem started.
     pub(super) problem_times: Arc<Mutex<ProblemTimes>>,
     /// Traffic of the last minutes.
@@ -117,10 +121,11 @@ pub(super) fn services(
         Box::new(features.expiry.clone()),
         Box::new(features.notifier.clone()),
         Box::new(serving.fallbacks.clone()),
-        Box::new(serving.user_names.clone()),
+        Box::new(serving.edit_checks.clone()),
         Box::new(changes.files.saved_lists.clone()),
         Box::new(features.quic_resets.clone()),
         Box::new(stores.lockouts.clone()),
+        Box::new(DescriptorMonitor::new(core.workers.descriptor_control(), core.node.ticks)),
         Box::new(stores.last_backup.clone()),
         Box::new(Arc::new(HistoryService {
             node: core.node.clone(),
@@ -139,5 +144,8 @@ pub(super) fn services(
         let monitor = StateMonitor::new(&core.node, dir, services.state_files());
         services.0.push(Box::new(Arc::new(monitor)));
     }
+    let mut activities = services.disk_activities();
+    activities.push(core.last_good_disk.activity());
+    services.0.push(Box::new(Arc::new(StallMonitor::new(&core.node, activities))));
     services
 }

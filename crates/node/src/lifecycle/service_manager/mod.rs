@@ -26,6 +26,7 @@ use super::upgrade::ProcessGroup;
 use crate::change::reload_status::ReloadStatus;
 use crate::services::readiness::Readiness;
 use crate::state::NodeHandles;
+use crate::storage::disk_queue::DiskQueue;
 
 const LOG_TARGET: &str = "tidegate::node::service_manager";
 
@@ -62,12 +63,13 @@ pub(crate) struct StatusReporter {
     pub(crate) reload_status: Arc<ReloadStatus>,
     pub(crate) readiness: Arc<Readiness>,
     pub(crate) processes: Arc<ProcessGroup>,
+    pub(crate) access_file_disk: DiskQueue,
 }
 
 impl StatusReporter {
     /// Reports that the node is serving, after startup or a reload.
-    pub(crate) fn notify_ready(&self) {
-        self.publish_admin_access();
+    pub(crate) async fn notify_ready(&self) {
+        self.publish_admin_access().await;
         send(format!("READY=1\nSTATUS={}\n", self.status_line()));
     }
 
@@ -83,17 +85,19 @@ impl StatusReporter {
     }
 
     /// Writes the admin address and token in use to the file that the service's commands read.
-    pub(crate) fn publish_admin_access(&self) {
+    pub(crate) async fn publish_admin_access(&self) {
         let Some(path) = access_file::path() else { return };
         let admin = &self.node.config.boot_plan.admin;
         let token = self.generated_token.clone().or(self.node.config.plan().admin.token.clone());
-        // The token file is unusable, or its removal needs a restart. The last token may still work.
-        if token.is_none() && path.exists() {
-            return;
-        }
-        if let Err(error) =
-            access_file::write(&path, self.admin_address, admin.tls.is_some(), token)
-        {
+        let (file, address, has_tls) = (path.clone(), self.admin_address, admin.tls.is_some());
+        let write = move || {
+            // The token file is unusable, or its removal needs a restart. The last token may still work.
+            if token.is_none() && file.exists() {
+                return Ok(());
+            }
+            access_file::write(&file, address, has_tls, token)
+        };
+        if let Err(error) = self.access_file_disk.run(write).await.flatten() {
             tracing::warn!(target: LOG_TARGET, ?path, %error, "cannot write TIDEGATE_ADMIN_FILE");
         }
     }

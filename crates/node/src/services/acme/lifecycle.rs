@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidegate_base::common::metrics::Sink;
+use tidegate_cluster::state::DiskActivity;
 use tidegate_config::Plan;
 
 use super::context::{AcmeService, Context};
@@ -72,6 +73,10 @@ impl Service for Arc<AcmeService> {
     fn report_loaded(&self, state: &mut LoadedState) {
         state.state_dir.clone_from(&self.node.config.boot_plan.state_dir);
         state.missing_certificates = self.acme.names(false);
+    }
+
+    fn disk_activities(&self) -> Vec<DiskActivity> {
+        vec![self.acme.disk.clone()]
     }
 
     fn metrics(&self, out: &mut dyn Sink) {

@@ -8,6 +8,7 @@ use tidegate_config::Plan;
 use tokio::task::spawn_blocking;
 
 use super::state::{Acme, State};
+use crate::storage::disk_queue::STALL_TIMEOUT;
 
 const LOG_TARGET: &str = "tidegate::node::acme::persistence";
 
@@ -122,6 +123,10 @@ impl Acme {
     /// Like [`Acme::flush`], but skips the on-demand records other than `id`. A new node can have
     /// thousands of them to write, which must not delay an order.
     pub(super) async fn flush_for_task(self: &Arc<Self>, id: RecordId) {
+        // Each call would occupy another blocking thread. The scheduler writes the records later.
+        if self.disk.is_busy_for(time::now(), STALL_TIMEOUT) {
+            return;
+        }
         let ids = {
             let state = self.state.lock();
             let is_urgent = |other: &RecordId| {
@@ -181,7 +186,7 @@ impl Acme {
     fn delete_expired_files(&self) {
         let _writing = self.write_lock.lock();
         let Some(store) = self.store.get() else { return };
-        store.prune(|key| self.is_in_use(key), time::unix_ms());
+        self.disk.track(|| store.prune(|key| self.is_in_use(key), time::unix_ms()));
     }
 
     fn is_in_use(&self, key: &RecordKey) -> bool {
@@ -259,7 +264,7 @@ impl Acme {
             // must not replace it.
             if let Some(record) = &record
                 && (record.has_result() || !is_unreadable)
-                && let Err(error) = store.save(record)
+                && let Err(error) = self.disk.track(|| store.save(record))
             {
                 let file = store.path(&record.key);
                 first_error

@@ -18,6 +18,7 @@ use tidegate_acme::{
 use tidegate_base::common::events::EventSink;
 use tidegate_base::common::{NodeName, time};
 use tidegate_cluster::replication::channel::Channel;
+use tidegate_cluster::state::DiskActivity;
 use tidegate_config::Plan;
 use tidegate_net::Resolver;
 use tidegate_net::tls::ManagedCertificates;
@@ -60,6 +61,8 @@ pub(crate) struct Acme {
     pub(super) state: Mutex<State>,
     /// Serializes writes to the store. Only blocking threads take it.
     pub(super) write_lock: Mutex<()>,
+    /// The write of the thread that holds `write_lock`.
+    pub(super) disk: DiskActivity,
     /// Wakes the scheduler.
     pub(super) wake: Notify,
     /// Wakes the task that takes over names.
@@ -186,6 +189,7 @@ impl Acme {
             store: OnceLock::new(),
             state: Mutex::default(),
             write_lock: Mutex::default(),
+            disk: DiskActivity::default(),
             wake: Notify::new(),
             reconfigured: Notify::new(),
             waiting,

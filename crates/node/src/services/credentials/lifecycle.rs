@@ -9,6 +9,7 @@ use tidegate_admin::problems::{Problem, ProblemCode};
 use tidegate_base::common::NodeId;
 use tidegate_base::common::metrics::Sink;
 use tidegate_cluster::MemberView;
+use tidegate_cluster::state::DiskActivity;
 use tidegate_config::Plan;
 use tidegate_credentials::Replica;
 
@@ -83,6 +84,10 @@ impl Service for Arc<CredentialService> {
 
     fn report_loaded(&self, state: &mut LoadedState) {
         state.credential_entries = Some(self.store.entry_count()).filter(|&count| count > 0);
+    }
+
+    fn disk_activities(&self) -> Vec<DiskActivity> {
+        vec![self.store.disk.activity()]
     }
 
     fn metrics(&self, out: &mut dyn Sink) {

@@ -3,7 +3,6 @@
 mod access_warnings;
 mod catch_up;
 mod commands;
-mod disk_queue;
 mod freshness;
 mod lifecycle;
 mod peers;

@@ -14,11 +14,11 @@ use tidegate_credentials::{DiskError, FILE_NAME, Heads, Replica, Token, Tokens};
 use tokio::sync::watch;
 
 use super::LOG_TARGET;
-use super::disk_queue::DiskQueue;
 use super::transfer_error::{KEYS_FILE, STATE_DIR, TransferError};
 use super::uses::uses_store;
 use crate::lifecycle::boot_error::BootError;
 use crate::peers::peer_channels;
+use crate::storage::disk_queue::DiskQueue;
 
 const PROTOCOL: &[u8] = b"tidegate-credentials/1";
 /// A disk counts as hanging after this time, which is below the timeout of a peer's request.
@@ -28,7 +28,7 @@ pub(crate) struct CredentialStore {
     pub(crate) channel: Option<Arc<Channel>>,
     /// The error names the setting that the node lacks.
     replica: Result<Arc<Replica>, &'static str>,
-    disk: DiskQueue,
+    pub(super) disk: DiskQueue,
     /// Keeps an older summary from replacing a newer one.
     summary_order: Arc<Mutex<()>>,
     pub(super) tokens: Arc<Tokens>,
@@ -175,7 +175,8 @@ impl CredentialStore {
         limit: Duration,
         operation: fn(&Replica) -> Result<(), DiskError>,
     ) -> Result<(), String> {
-        self.disk.run(limit, self.job(operation)?).await.map_err(disk_failure)
+        let result = self.disk.run_within(limit, self.job(operation)?).await;
+        result.map_err(disk_failure)?.map_err(disk_failure)
     }
 
     /// Reads the entries that another process has saved.
@@ -186,7 +187,8 @@ impl CredentialStore {
     /// Saves the entries that a peer has pushed. The peer adds the file's name to the error.
     pub(super) async fn save_pushed(&self) -> Result<(), String> {
         let job = self.job(Replica::save)?;
-        self.disk.run(DISK_TIMEOUT, job).await.map_err(|error| error.to_string())
+        let result = self.disk.run_within(DISK_TIMEOUT, job).await;
+        result.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
     }
 
     /// Returns a blocking function that runs `operation` and then updates the summary.

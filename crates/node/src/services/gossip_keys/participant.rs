@@ -10,7 +10,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tidegate_base::common::NodeId;
 use tidegate_cluster::Cluster;
-use tidegate_cluster::state::StateDir;
+use tidegate_cluster::state::{SavedState, StateDir};
 use tidegate_cluster::transport::keyring::{Keyring, Retirements};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
@@ -20,6 +20,7 @@ use crate::services::attendance::Attendance;
 use crate::services::invitations::{InvitationService, START_TIMEOUT};
 use crate::services::{Hook, Service, Startup, done};
 use crate::state::Tasks;
+use crate::storage::disk_queue::block_on_disk;
 
 /// Time limit for saving new keys and for gossip to start using them.
 const REPLACE_TIMEOUT: Duration = Duration::from_secs(8);
@@ -73,7 +74,7 @@ impl RotationParticipant {
         Ok(KeyReport {
             keys: active.keyring.summary(),
             members: running.map(|member| member.node_id).collect(),
-            away: self.away_nodes(cluster, state_dir),
+            away: self.away_nodes(cluster, state_dir)?,
             retirements: active.keyring.retirements().clone(),
         })
     }
@@ -110,7 +111,7 @@ impl RotationParticipant {
         Ok(())
     }
 
-    fn away_nodes(&self, cluster: &Cluster, state_dir: &Path) -> BTreeSet<String> {
+    fn away_nodes(&self, cluster: &Cluster, state_dir: &Path) -> Result<BTreeSet<String>, String> {
         let members = cluster.members();
         let (running, departed): (Vec<_>, Vec<_>) =
             members.iter().partition(|member| member.state.is_active());
@@ -130,13 +131,19 @@ impl RotationParticipant {
         // After a crash, only the saved addresses show that this node has peers.
         if away.is_empty()
             && !cluster.has_active_peer()
-            && let Some(saved) = StateDir::peek(state_dir)
+            && let Some(saved) = read_saved_state(state_dir)?
         {
             let peers = saved.state.peers.keys().filter(|peer| **peer != cluster.address().0);
             away.extend(peers.map(ToString::to_string));
         }
-        away
+        Ok(away)
     }
+}
+
+fn read_saved_state(state_dir: &Path) -> Result<Option<SavedState>, String> {
+    let dir = state_dir.to_owned();
+    block_on_disk(move || StateDir::peek(&dir))
+        .map_err(|error| format!("cannot read its `state_dir`: {error}"))
 }
 
 impl Service for Arc<RotationParticipant> {

@@ -8,19 +8,20 @@ pub(crate) mod json;
 mod tests;
 
 use std::fs::DirBuilder;
+use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
-use std::{io, thread};
 
 use tidegate_admin::problems::{Problem, ProblemCode};
-use tidegate_cluster::state::WatchedFile;
-use tokio::sync::{Mutex, Notify, oneshot};
+use tidegate_cluster::state::{DiskActivity, WatchedFile};
+use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
+use super::disk_queue::{DiskQueue, STALL_TIMEOUT};
 use super::disk_writes::DiskWriteStats;
 use super::registry::{Item, Repair};
 
@@ -67,10 +68,9 @@ pub(crate) struct StateFile<T: ?Sized = dyn StateSource> {
     changed: Notify,
     is_outdated: AtomicBool,
     is_suspended: AtomicBool,
-    /// The writing thread owns the guard, so a write that has timed out still excludes the next.
-    write_lock: Arc<Mutex<()>>,
+    disk: DiskQueue,
     writes: DiskWriteStats,
-    /// The items with [`Repair::Monitor`]. Only the owner of `write_lock` uses them.
+    /// The items with [`Repair::Monitor`]. They are never checked during a write.
     watched: Vec<WatchedFile>,
     source: T,
 }
@@ -88,7 +88,7 @@ impl<T: StateSource> StateFile<T> {
             changed: Notify::new(),
             is_outdated: AtomicBool::new(false),
             is_suspended: AtomicBool::new(false),
-            write_lock: Arc::default(),
+            disk: DiskQueue::default(),
             writes: DiskWriteStats::default(),
             watched,
             source,
@@ -114,7 +114,7 @@ impl<T: StateSource + ?Sized> StateFile<T> {
     /// Requests a save if the file has been deleted or overwritten. It blocks on the disk.
     pub(super) fn repair_if_lost(&self) {
         // A write that is in progress, requested or being retried replaces the file anyway.
-        let Ok(_guard) = self.write_lock.try_lock() else { return };
+        let Some(_guard) = self.disk.try_pause() else { return };
         let is_due = self.is_outdated.load(SeqCst) || self.writes.last_error().is_some();
         if is_due || self.is_suspended.load(SeqCst) {
             return;
@@ -145,13 +145,15 @@ impl<T: StateSource + ?Sized> StateFile<T> {
     /// Like [`StateFile::flush`], but waits at most `limit`. Returns `false` if the write has not
     /// ended by then, in which case it continues in the background.
     pub(crate) async fn flush_within(self: &Arc<Self>, limit: Duration) -> bool {
-        timeout(limit, self.save()).await.is_ok()
+        // Once the disk has stalled, further commands and the shutdown do not wait for it again.
+        !self.disk.is_busy_for(limit.max(STALL_TIMEOUT))
+            && timeout(limit, self.save()).await.is_ok()
     }
 
     /// Stops writing until [`StateFile::resume`], and waits for a write in progress.
     pub(crate) async fn suspend(&self) {
         self.is_suspended.store(true, SeqCst);
-        let _ = timeout(self.policy.wait_timeout, self.write_lock.lock()).await;
+        let _ = timeout(self.policy.wait_timeout, self.disk.wait_until_idle()).await;
     }
 
     /// Allows writes and requests a save, because another process may have written the file.
@@ -163,6 +165,10 @@ impl<T: StateSource + ?Sized> StateFile<T> {
     /// The numbers of successful and failed writes.
     pub(crate) fn write_counts(&self) -> (u64, u64) {
         self.writes.counts()
+    }
+
+    pub(crate) fn disk_activity(&self) -> DiskActivity {
+        self.disk.activity()
     }
 
     pub(crate) fn problem(&self) -> Option<Problem> {
@@ -188,25 +194,17 @@ impl<T: StateSource + ?Sized> StateFile<T> {
     /// nothing while writes are suspended.
     async fn save(self: &Arc<Self>) {
         let Some(dir) = self.dir.clone() else { return };
-        let guard = Arc::clone(&self.write_lock).lock_owned().await;
-        if self.is_suspended.load(SeqCst) {
-            return;
-        }
         let file = Arc::clone(self);
-        let (notify, finished) = oneshot::channel();
-        // With `spawn_blocking`, a stuck disk would keep the runtime from shutting down.
-        let spawned = thread::Builder::new().name("state file".to_owned()).spawn(move || {
-            file.write_if_outdated(&dir);
-            drop(guard);
-            let _ = notify.send(());
-        });
-        if let Err(error) = spawned {
+        if let Err(error) = self.disk.run_without_limit(move || file.write_if_outdated(&dir)).await
+        {
             self.record(&Err(error));
         }
-        let _ = finished.await;
     }
 
     fn write_if_outdated(&self, dir: &Path) {
+        if self.is_suspended.load(SeqCst) {
+            return;
+        }
         // The flag is cleared first, so that a change during the write causes another write.
         let is_marked = self.is_outdated.swap(false, SeqCst);
         let is_failing = self.writes.last_error().is_some();

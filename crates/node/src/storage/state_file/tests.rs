@@ -3,6 +3,7 @@ use std::fs;
 use futures_util::FutureExt as _;
 use tempfile::TempDir;
 use tidegate_test_support::wait::{TEST_TIMEOUT, wait_until};
+use tokio::sync::Mutex;
 
 use super::*;
 use crate::storage::registry::MEMBERS;

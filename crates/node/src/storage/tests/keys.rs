@@ -59,5 +59,5 @@ pub(super) fn cookie(fixture: &Fixture) {
 
 pub(super) fn quic_secret(fixture: &Fixture) {
     let stored = fs::read(fixture.path("state/quic-reset.key")).unwrap();
-    assert_eq!(quic::load_or_create(&fixture.state_dir()).unwrap().secret[..], stored);
+    assert_eq!(quic::load(&fixture.state_dir()).unwrap().secret[..], stored);
 }
