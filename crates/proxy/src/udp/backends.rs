@@ -44,8 +44,8 @@ pub(super) fn pool_of<'r>(rule: &'r Rule, backend: &FlowBackend) -> &'r Pool {
     found.map_or(&rule.pool, |(_, pool)| pool)
 }
 
-/// Like [`Pool::select_for_flow`]. If the client's group has no backend left, the other groups with
-/// a weight are tried.
+/// Like [`Pool::select_for_flow`]. If the client's group has no backend left, or only backends that
+/// have just refused a flow, the other groups with a weight are tried.
 pub(super) fn select(
     rule: &Rule,
     client: ClientAddr,
@@ -56,12 +56,28 @@ pub(super) fn select(
     let Some(groups) = rule.groups_of(None) else {
         return rule.pool.select_for_flow(client, tried, needs_slot, now);
     };
-    let mut exhausted = Vec::new();
+    let (mut exhausted, mut last_resort) = (Vec::new(), None);
     while let Some(pool) = groups.pick_for_client(client, &exhausted) {
-        match pool.select_for_flow(client, tried, needs_slot, now) {
-            Err(DialError::NoBackend) => exhausted.push(Arc::clone(pool)),
-            selected => return selected,
+        if last_resort.is_none() || pool.has_working_backend(tried, now) {
+            match pool.select_for_flow(client, tried, needs_slot, now) {
+                Ok(selected) if pool.avoids(&selected.0, now) => {
+                    last_resort.get_or_insert(selected);
+                }
+                Ok(selected) => return Ok(selected),
+                Err(DialError::NoBackend) => {}
+                Err(error) => return last_resort.ok_or(error),
+            }
         }
+        exhausted.push(Arc::clone(pool));
     }
-    Err(DialError::NoBackend)
+    last_resort.ok_or(DialError::NoBackend)
+}
+
+/// Whether a flow that has `tried` these backends can continue on a backend that seems to work.
+pub(super) fn has_working_backend(rule: &Rule, tried: &[BackendSocket], now: Instant) -> bool {
+    rule.pool.allows_attempt_after(tried.len())
+        && match rule.groups_of(None) {
+            Some(groups) => groups.pools().any(|pool| pool.has_working_backend(tried, now)),
+            None => rule.pool.has_working_backend(tried, now),
+        }
 }

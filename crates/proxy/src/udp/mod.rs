@@ -36,7 +36,7 @@ mod number_map;
 mod quarantine;
 mod relay;
 pub(crate) mod reporting;
-mod retries;
+pub(crate) mod retries;
 mod sockets;
 mod sources;
 mod spool;

@@ -85,7 +85,7 @@ impl Relay {
     /// Establishes the links that expect no response and were not refused within the retry window.
     pub(super) fn expire_retries(&mut self) {
         let now = self.context.clock.instant;
-        self.retries.expire(&self.context.clock, |fd| {
+        self.retries.expire(now, |fd| {
             let Some(id) = self.sockets.owner(fd) else { return };
             let links = self.flows[id].links.iter_mut();
             links.filter(|link| link.fd() == fd).for_each(|link| link.assume_established(now));
@@ -102,9 +102,7 @@ impl Relay {
         let (client, needs_slot) =
             (self.flows[id].record.client(), self.rule_of(id).balances_flows());
         let (now, mut last_error) = (self.context.clock.instant, None);
-        let plan = self.rule_of(id).rule.pool.plan();
-        let max_tried = plan.failover.max_refusals(plan.connect_attempts) as usize;
-        while tried.len() < max_tried {
+        while self.rule_of(id).rule.pool.allows_attempt_after(tried.len()) {
             let mut selected =
                 backends::select(self.rule_of(id).rule, client, tried, needs_slot, now);
             let is_new = self.flows[id].record.attempts == 0;
@@ -173,7 +171,7 @@ impl Relay {
         }
         let socket = socket?;
         let link = Link::new(socket, Some(backend.clone()), self.context.clock.now);
-        self.retries.start(link.fd(), tried, self.context.clock.now);
+        self.retries.start(link.fd(), tried, self.context.clock.instant);
         let links = &mut self.flows[id].links;
         links.push(link);
         Ok(links.len() - 1)

@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::hash::RandomState;
+use std::os::fd::RawFd;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Context;
@@ -61,7 +62,7 @@ pub(super) struct Relay {
     /// This table's part of `max_flows`.
     share: BudgetShare,
     sockets: BackendSockets,
-    retries: Retries,
+    retries: Retries<RawFd, Box<[u8]>>,
     wakeups: Arc<Wakeups>,
     events: WakeSet,
     log: FlowLog,
@@ -88,7 +89,7 @@ impl Relay {
             stage_counts: [0; 3],
             hasher: RandomState::new(),
             sockets: BackendSockets::new(poller),
-            retries: Retries::default(),
+            retries: Retries::new(),
             wakeups: Arc::default(),
             events: WakeSet::new(1),
             log: FlowLog::default(),
@@ -212,6 +213,7 @@ impl Relay {
             if !self.is_importing() && self.expire_flows() {
                 return true;
             }
+            self.retry_silent_refusals();
             self.expire_retries();
             self.mark_stale_sources();
             self.sockets.close_unused_spares(&self.context.clock);

@@ -1,7 +1,6 @@
 //! Relays datagrams from clients to backends, and retries the datagrams that a backend refuses.
 
 use std::io;
-use std::time::Duration;
 
 use tidegate_base::common::BackendSocket;
 use tidegate_net::datagram::{self, AddressPair, BATCH_SIZE, ReceiveBatch, Transmit};
@@ -10,14 +9,11 @@ use tidegate_net::proxy_header::write_datagram_header;
 use super::Relay;
 use crate::outcome::Outcome;
 use crate::stats::udp::DropReason;
+use crate::udp::backends::has_working_backend;
 use crate::udp::flow::{ConnectState, Flow, Traffic, try_charge};
-use crate::udp::retries::{RETRY_WINDOW, Retry};
+use crate::udp::retries::{ONE_WAY_RETRY_WINDOW, RETRY_WINDOW};
 use crate::udp::table::FlowId;
 use crate::upstream::DialError;
-
-/// If a link still accepts datagrams this long after its first, the backend has probably received
-/// the first. A retry would then duplicate it, which is acceptable only if a response is missing.
-const ONE_WAY_RETRY_WINDOW: Duration = Duration::from_millis(20);
 
 /// The history of the datagrams that are being forwarded.
 #[derive(Default)]
@@ -75,6 +71,32 @@ impl Relay {
         }
         let result = self.fail_link(id, index, error, &[], Vec::new());
         self.close_if_failed(id, result);
+    }
+
+    /// Sends the copies of the links that their backend has refused without an ICMP error to another
+    /// backend. Hosts send errors for only a few datagrams of a burst.
+    pub(super) fn retry_silent_refusals(&mut self) {
+        let now = self.context.clock.instant;
+        let refused = Vec::from_iter(self.retries.iter().filter_map(|(fd, retry)| {
+            let id = self.sockets.owner(fd)?;
+            let flow = &self.flows[id];
+            let backend = flow.links[flow.link_index(fd)?].backend.as_ref()?;
+            if !backend.has_silently_refused(retry.started_at, now)
+                || !self.context.affects_health(&flow.record, backend)
+            {
+                return None;
+            }
+            let tried = [&retry.tried[..], &[BackendSocket::Tcp(backend.address())]].concat();
+            // The refusal is not certain, so a flow stays unless another backend can take it.
+            has_working_backend(self.rule_of(id).rule, &tried, now).then_some((id, fd))
+        }));
+        for (id, fd) in refused {
+            // An earlier retry may have evicted the flow.
+            if let Some(index) = self.flows.get(id).and_then(|flow| flow.link_index(fd)) {
+                let result = self.replace_link(id, index, None, &[], Vec::new());
+                self.close_if_failed(id, result);
+            }
+        }
     }
 
     /// Ends the flow if `result` is an error and the flow has no backend socket left.
@@ -201,32 +223,53 @@ impl Relay {
         }
         // Copies of a new socket's first datagrams allow a retry if the backend refuses them.
         let window = if responses > 0 { RETRY_WINDOW } else { ONE_WAY_RETRY_WINDOW };
-        let age = clock.since(link.opened_at);
-        if age < window {
-            sent.iter().for_each(|datagram| self.retries.keep(link.fd(), datagram.payload));
-        } else {
-            self.retries.take(link.fd());
-            if responses == 0 && age >= RETRY_WINDOW {
-                link.assume_established(clock.instant);
+        if self.retries.confirm(link.fd(), window, link.backend.as_ref(), clock.instant) {
+            for Transmit { payload, .. } in sent {
+                self.retries.keep(link.fd(), payload.len(), || Box::from(*payload));
             }
+        } else if responses == 0 && clock.since(link.opened_at) >= RETRY_WINDOW {
+            link.assume_established(clock.instant);
         }
     }
 
-    /// Closes a link after `error`. The copies of its first datagrams and `unsent` go to a backend
-    /// that has not been `tried`.
+    /// Counts `error` against the backend of a link, and replaces the link.
     fn fail_link(
         &mut self,
         id: FlowId,
         index: usize,
         error: io::Error,
         unsent: &[Transmit<'_>],
+        tried: Vec<BackendSocket>,
+    ) -> Result<(), DialError> {
+        let (context, Flow { links, record, .. }) = (&self.context, &self.flows[id]);
+        let (link, mut last_error) = (&links[index], None);
+        if let Some(backend) = &link.backend {
+            if context.affects_health(record, backend) {
+                let is_new = context.clock.since(link.opened_at) < RETRY_WINDOW;
+                let sent_at = if is_new { link.opened_at } else { context.clock.now };
+                backend.record_refusal(context.clock.to_instant(sent_at), context.clock.instant);
+            }
+            last_error = Some(context.report_unreachable(record, backend, error));
+        }
+        self.replace_link(id, index, last_error, unsent, tried)
+    }
+
+    /// Closes a link. The copies of its first datagrams and `unsent` go to a backend that has not been
+    /// `tried`.
+    fn replace_link(
+        &mut self,
+        id: FlowId,
+        index: usize,
+        last_error: Option<DialError>,
+        unsent: &[Transmit<'_>],
         mut tried: Vec<BackendSocket>,
     ) -> Result<(), DialError> {
         let Flow { links, record, .. } = &mut self.flows[id];
         let mut link = links.swap_remove(index);
         link.connect = ConnectState::Failed;
-        let Retry { datagrams, tried: earlier, .. } =
-            self.retries.take(link.fd()).unwrap_or_default();
+        let retry = self.retries.take(link.fd());
+        let (datagrams, earlier) =
+            retry.map(|retry| (retry.datagrams, retry.tried)).unwrap_or_default();
         // An error with no copy refers to an earlier datagram, unless the link has sent none.
         if datagrams.is_empty() && (link.is_waiting || record.down.datagrams > 0) {
             self.context.count_drops(DropReason::ConnectFailed, 1);
@@ -234,11 +277,6 @@ impl Relay {
         tried.retain(|address| !earlier.contains(address));
         tried.extend(earlier);
         tried.extend(link.backend.iter().map(|backend| BackendSocket::Tcp(backend.address())));
-        let record = &self.flows[id].record;
-        let last_error = link
-            .backend
-            .as_ref()
-            .map(|backend| self.context.report_unreachable(record, backend, error));
         self.release_link(link);
         let copies = datagrams.iter().map(|copy| &**copy);
         let payloads = Vec::from_iter(copies.chain(unsent.iter().map(|datagram| datagram.payload)));

@@ -1,12 +1,15 @@
 //! Infers the state of a UDP backend that never responds from the ICMP errors of its flows.
 
 use std::io::ErrorKind;
+use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
 /// Hosts commonly limit "port unreachable" errors to one per second.
 pub(in crate::upstream) const REFUSED_DELAY: Duration = Duration::from_millis(1500);
 /// "Host unreachable" follows neighbor discovery, which takes three seconds to fail.
 pub(in crate::upstream) const UNREACHABLE_DELAY: Duration = Duration::from_secs(5);
+/// The datagrams of different workers can overtake each other by this time.
+const REORDERING: Duration = Duration::from_millis(10);
 
 #[derive(Debug, Default)]
 pub(in crate::upstream) struct DeliveryWatch {
@@ -14,6 +17,8 @@ pub(in crate::upstream) struct DeliveryWatch {
     delay: Option<Duration>,
     first_sent_at: Option<Instant>,
     pub(in crate::upstream) last_icmp_error: Option<(ErrorKind, Instant)>,
+    /// The period from the first refused datagram of a series to the last error of that series.
+    refusals: Option<RangeInclusive<Instant>>,
 }
 
 impl DeliveryWatch {
@@ -32,6 +37,22 @@ impl DeliveryWatch {
         }
     }
 
+    /// Records that the backend has refused a datagram from `sent_at`.
+    pub(in crate::upstream) fn record_refusal(&mut self, sent_at: Instant, now: Instant) {
+        let mut start = sent_at.checked_sub(REORDERING).unwrap_or(sent_at);
+        if let Some(earlier) = &self.refusals
+            && now < *earlier.end() + UNREACHABLE_DELAY
+        {
+            start = start.min(*earlier.start());
+        }
+        self.refusals = Some(start..=now);
+    }
+
+    /// Whether the backend was refusing datagrams at `sent_at`.
+    pub(in crate::upstream) fn was_refusing(&self, sent_at: Instant) -> bool {
+        self.refusals.as_ref().is_some_and(|period| period.contains(&sent_at))
+    }
+
     /// Records a sent datagram. Returns `true`, once, when the first datagram after the last error
     /// has gone without a new error for long enough to count as delivered.
     pub(in crate::upstream) fn record_send(&mut self, now: Instant) -> bool {
@@ -43,6 +64,18 @@ impl DeliveryWatch {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn refusals_cover_the_datagrams_between_the_errors_of_one_series() {
+        let (mut watch, start) = (DeliveryWatch::default(), tidegate_base::common::time::now());
+        let at = |ms| start + Duration::from_millis(ms);
+        watch.record_refusal(at(100), at(150));
+        assert_eq!([50, 120, 200].map(|ms| watch.was_refusing(at(ms))), [false, true, false]);
+        watch.record_refusal(at(2000), at(2050));
+        assert!(watch.was_refusing(at(1700)));
+        watch.record_refusal(at(60_000), at(60_050));
+        assert!(!watch.was_refusing(at(59_700)));
+    }
 
     #[test]
     fn datagram_counts_as_delivered_once_its_error_is_overdue() {

@@ -41,7 +41,7 @@ impl Pool {
     ///
     /// A host sends about one ICMP error per second, so most flows to a closed port would be lost
     /// without one. A backend that has just refused a flow is therefore selected only if no other
-    /// backend of its rank is in service.
+    /// backend is in service. That includes the backups.
     pub(crate) fn select_for_flow(
         &self,
         client: ClientAddr,
@@ -65,14 +65,13 @@ impl Pool {
                     break;
                 };
                 let (backend, _) = &selected;
-                if !plan.failover.has_default_ejection || !backend.is_refusing(now) {
+                if !self.avoids(backend, now) {
                     return Ok(selected);
                 }
                 excluded.to_mut().push(backend.0.counters.address.clone());
-                let rank = backend.0.rank;
                 last_resort.get_or_insert(selected);
-                // One error does not justify a backup, or a backend that is out of service.
-                if order.next_rank(&excluded) != Some(rank) {
+                // One error does not justify a backend that is ejected or down.
+                if order.is_exhausted(&excluded) {
                     break;
                 }
             }
@@ -80,6 +79,27 @@ impl Pool {
                 if order.is_exhausted(tried) { DialError::NoBackend } else { DialError::Full }
             })
         })
+    }
+
+    /// Whether new flows avoid `backend`, because it has just refused a flow.
+    pub(crate) fn avoids(&self, backend: &FlowBackend, now: Instant) -> bool {
+        self.plan().failover.has_default_ejection && backend.is_refusing(now)
+    }
+
+    /// Whether a backend outside `excluded` is in service, and has not just refused a flow.
+    pub(crate) fn has_working_backend(&self, excluded: &[BackendSocket], now: Instant) -> bool {
+        let set = self.view().load();
+        let is_working = |backend: &Arc<PoolBackend>| {
+            !excluded.contains(&backend.counters.address)
+                && !FlowBackend(Arc::clone(backend)).is_refusing(now)
+        };
+        !set.order().last_resort && set.order().backends().any(is_working)
+    }
+
+    /// Whether a flow may try another backend after `count` backends have refused it.
+    pub(crate) fn allows_attempt_after(&self, count: usize) -> bool {
+        let plan = self.plan();
+        count < plan.failover.max_refusals(plan.connect_attempts) as usize
     }
 
     /// Counts a refused or undeliverable datagram as a failed connect, and returns that error.
@@ -194,6 +214,17 @@ impl FlowBackend {
     /// Whether other datagrams were rejected so recently that silence does not imply delivery.
     pub(crate) fn has_recent_icmp_error(&self, now: Instant) -> bool {
         self.0.counters.recent_icmp_error(now, UNREACHABLE_DELAY).is_some()
+    }
+
+    /// Records that the backend has refused a datagram from `sent_at`.
+    pub(crate) fn record_refusal(&self, sent_at: Instant, now: Instant) {
+        self.0.counters.delivery.lock().record_refusal(sent_at, now);
+    }
+
+    /// Whether the backend has probably refused a datagram from `sent_at` without an ICMP error. It
+    /// refused other datagrams at that time, and has not responded since.
+    pub(crate) fn has_silently_refused(&self, sent_at: Instant, now: Instant) -> bool {
+        self.has_recent_icmp_error(now) && self.0.counters.delivery.lock().was_refusing(sent_at)
     }
 
     /// Whether an ICMP error has arrived after `since`, and no response has followed it.

@@ -64,10 +64,12 @@ async fn explicit_ejection_settings_turn_the_diversion_off() {
 }
 
 #[tokio::test]
-async fn one_icmp_error_does_not_activate_a_backup() {
+async fn one_icmp_error_diverts_new_flows_to_a_backup() {
     let mut plan = plan(&[1, 2].map(|port| ([127, 0, 0, 1], port).into()));
     (plan.failover.has_default_ejection, plan.backends[1].backup) = (true, true);
     let (pool, now) = (start_pool(plan), time::now());
     let primary = refuse(&pool, now).address();
-    assert_eq!(selected_addresses(&pool, now), BTreeSet::from([primary]));
+    assert_eq!(selected_addresses(&pool, now), BTreeSet::from([([127, 0, 0, 1], 2).into()]));
+    let later = time::now() + Duration::from_secs(2);
+    assert_eq!(selected_addresses(&pool, later), BTreeSet::from([primary]));
 }
