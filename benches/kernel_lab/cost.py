@@ -54,8 +54,7 @@ def measure_large(bench: Bench) -> Iterator[Row]:
 def measure_connect(bench: Bench) -> Iterator[Row]:
     balancers = start_http(bench, has_rate_limit=True)
     load = small_requests("-H", "Connection: close")
-    # A new connection costs more than in a proxy, so this limit only detects regressions.
-    yield from compare(bench, "New connection, with a cluster-wide limit", 2.00, balancers, load)
+    yield from compare(bench, "New connection, with a cluster-wide limit", 1.00, balancers, load)
 
 
 def measure_udp(bench: Bench) -> Iterator[Row]:

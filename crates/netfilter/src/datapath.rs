@@ -3,12 +3,13 @@
 use std::io;
 use std::os::fd::{AsFd as _, BorrowedFd};
 
-use crate::conntrack::{Conntrack, Events};
+use crate::conntrack::{Conntrack, EventFilter, Events};
 use crate::error::{CreateError, Error};
-use crate::flow::{Event, Flow, FlowKey, NewFlow, Protocol};
-use crate::packet::{Packet, Queued, probe};
+use crate::flow::{Event, FlowCopy, FlowKey, NewFlow, Protocol};
+use crate::packet::{Packet, Queued};
 use crate::queue::Queue;
-use crate::raw::RawSender;
+use crate::raw::{MIN_IPV6_MTU, RawSender, ipv6_path_mtu};
+use crate::segment::{End, Segment, Signal};
 
 /// The result of [`Datapath::receive`].
 ///
@@ -20,6 +21,11 @@ pub struct Batch {
     pub events: Vec<Event>,
     /// The first packets of flows. The kernel has dropped the originals.
     pub packets: Vec<Packet>,
+    /// Further datagrams of new UDP flows, which the kernel has forwarded. A flow supplies copies of
+    /// up to 64 datagrams and 64 KiB, until its backend responds or [`Conntrack::get`] reads it.
+    pub copies: Vec<Packet>,
+    /// The segments that [`Conntrack::capture`] has requested.
+    pub segments: Vec<Segment>,
     /// Whether more packets or events may be waiting.
     pub more: bool,
     /// The number of packets that the kernel dropped because the queue was full.
@@ -78,6 +84,14 @@ impl Datapath {
         self.events.as_fd()
     }
 
+    /// Returns a handle that selects the events.
+    ///
+    /// # Errors
+    /// The process has no descriptor left.
+    pub fn event_filter(&self) -> io::Result<EventFilter> {
+        self.events.filter(self.conntrack.port_id())
+    }
+
     /// Returns a handle whose changes cause no events.
     pub fn conntrack(&mut self) -> &mut Conntrack {
         &mut self.conntrack
@@ -90,12 +104,19 @@ impl Datapath {
     pub fn receive(&mut self, batch: &mut Batch) -> io::Result<()> {
         batch.events.clear();
         batch.packets.clear();
-        let received = self.queue.receive(|queued| match queued {
+        batch.copies.clear();
+        batch.segments.clear();
+        let mut captured = Vec::new();
+        let received = self.queue.receive(&mut batch.copies, |queued| match queued {
             Queued::First(packet) => batch.packets.push(packet),
             Queued::Unreachable(key) => batch.events.push(Event::Unreachable(key)),
+            Queued::Segment(addresses, content) => captured.push((addresses, content)),
             Queued::Unsupported => {}
         })?;
         batch.dropped = received.dropped;
+        if !captured.is_empty() {
+            self.conntrack.attribute(&captured, &mut batch.segments)?;
+        }
         let more_events = self.events.receive(&mut self.conntrack, &mut batch.events)?;
         batch.more = received.more || more_events;
         Ok(())
@@ -140,7 +161,12 @@ impl Datapath {
                 // Without its entry, the packet would reach the ordinary listener.
                 if failures.binary_search_by_key(key, |(failed, _)| *failed).is_err() {
                     let destination = if *is_for_client { key.client } else { key.listener };
-                    self.raw.send(&self.outgoing_bytes[range.clone()], destination.ip());
+                    let packet = &self.outgoing_bytes[range.clone()];
+                    if needs_fragments(&mut self.conntrack, *key, packet.len()) {
+                        self.raw.send_fragments(packet, destination.ip());
+                    } else {
+                        self.raw.send(packet, destination.ip());
+                    }
                 }
             }
         }
@@ -150,22 +176,16 @@ impl Datapath {
         result
     }
 
-    /// Ends flows, and passes their final state to `each`. Both ends of a TCP connection receive a
-    /// reset, even if they are idle. The other entries are removed.
-    ///
-    /// # Errors
-    /// A socket failed.
-    pub fn cut(&mut self, keys: &[FlowKey], each: impl FnMut(Flow)) -> io::Result<()> {
-        for flow in self.conntrack.cut(keys, each)? {
-            // NAT translates each probe like a packet of the other end. The firewall replies to
-            // the response with a reset that has the right sequence number.
-            for (from, to) in [(flow.backend, flow.source), (flow.key.client, flow.key.listener)] {
-                if let Some(probe) = probe(from, to) {
-                    self.raw.send(&probe, to.ip());
-                }
-            }
+    /// Sends `signal` to one end of a connection that has an entry. NAT translates the segment like
+    /// a packet of the other end.
+    pub fn signal(&mut self, flow: &FlowCopy, receiver: End, signal: Signal) {
+        let (from, to) = match receiver {
+            End::Client => (flow.backend, flow.source),
+            End::Backend => (flow.key.client, flow.key.listener),
+        };
+        if let Some(packet) = signal.build(from, to, receiver) {
+            self.raw.send(&packet, to.ip());
         }
-        Ok(())
     }
 
     fn push(&mut self, key: FlowKey, is_for_client: bool, bytes: &[u8]) {
@@ -173,4 +193,16 @@ impl Datapath {
         self.outgoing_bytes.extend_from_slice(bytes);
         self.outgoing.push(Outgoing { key, is_for_client, range: start..start + bytes.len() });
     }
+}
+
+/// Whether a packet of `size` bytes must be sent in fragments. The kernel splits only IPv4 packets
+/// from a raw socket. For an IPv6 packet, it would send an error to the client instead.
+fn needs_fragments(conntrack: &mut Conntrack, key: FlowKey, size: usize) -> bool {
+    if key.client.is_ipv4() || size <= MIN_IPV6_MTU {
+        return false;
+    }
+    // A packet that exceeds the client's path has arrived in fragments, and may also exceed a link
+    // toward the backend that this host does not know.
+    size > ipv6_path_mtu(key.client)
+        || conntrack.backend_of(key).ok().flatten().is_some_and(|peer| size > ipv6_path_mtu(peer))
 }

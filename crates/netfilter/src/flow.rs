@@ -14,6 +14,12 @@ pub(crate) const BACKEND_RESET_LABEL: u8 = 125;
 /// because it takes a retransmitted FIN for the FIN of the other side.
 pub(crate) const CLIENT_FIN_LABEL: u8 = 124;
 pub(crate) const BACKEND_FIN_LABEL: u8 = 123;
+/// The label of a connection whose segments the node has requested.
+pub(crate) const CAPTURE_LABEL: u8 = 122;
+/// The labels of a connection whose client or backend has supplied its segment, or need not do so.
+pub(crate) const CAPTURED_LABELS: [u8; 2] = [121, 120];
+/// The label of a new UDP flow, whose datagrams pass the queue so that the node can copy them.
+pub(crate) const COPY_LABEL: u8 = 119;
 
 /// A transport protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]

@@ -12,6 +12,7 @@
 
 mod conntrack;
 mod datapath;
+mod dns;
 mod error;
 mod flow;
 mod host;
@@ -21,10 +22,11 @@ mod nftables;
 mod packet;
 mod queue;
 mod raw;
+mod segment;
 mod socket;
 mod sysctl;
 
-pub use conntrack::{Conntrack, Dump};
+pub use conntrack::{Conntrack, Dump, EventFilter};
 pub use datapath::{Batch, Datapath};
 pub use error::{CreateError, Error};
 pub use flow::{
@@ -34,6 +36,7 @@ pub use flow::{
 pub use host::{check_host, check_sysctls};
 pub use nftables::{DroppingChain, Firewall, dropping_chains, remove_shared_table};
 pub use packet::Packet;
+pub use segment::{Capture, Content, End, Numbers, Segment, Signal};
 pub use sysctl::{TableUsage, table_usage};
 
 /// The parsers, for the fuzz target.

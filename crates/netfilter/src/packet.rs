@@ -1,4 +1,4 @@
-//! Parses queued packets, and builds resets, probes and IPv6 fragments.
+//! Parses queued packets, and builds resets and IPv6 fragments.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -7,16 +7,16 @@ use etherparse::{
     TcpOptionElement, TcpSlice, UdpSlice,
 };
 
+use crate::dns;
 use crate::flow::{FlowKey, Protocol};
+use crate::segment::Content;
 
 const HOP_LIMIT: u8 = 64;
 const ICMP_HEADER_LENGTH: usize = 8;
-/// A larger IPv6 packet has probably arrived in fragments.
-const ETHERNET_MTU: usize = 1500;
 /// The payload of a fragment that fits IPv6's minimum MTU of 1,280 bytes.
 const FRAGMENT_PAYLOAD: usize = 1232;
 
-/// A TCP SYN, or a UDP datagram that belongs to no flow. Its checksum is complete, and it is neither
+/// A TCP SYN, or one of the first datagrams of a UDP flow. Its checksum is complete, and it is neither
 /// a fragment nor a batch of segments.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Packet {
@@ -49,6 +49,11 @@ impl Packet {
         self.has_timestamps
     }
 
+    /// Whether the packet is a UDP datagram with a DNS query.
+    pub fn is_dns_query(&self) -> bool {
+        self.key.protocol == Protocol::Udp && dns::is_query(self.payload())
+    }
+
     pub(crate) fn bytes(&self) -> &[u8] {
         &self.bytes
     }
@@ -60,7 +65,7 @@ impl Packet {
         header.rst = true;
         header.ack = true;
         header.acknowledgment_number = self.sequence.wrapping_add(1);
-        segment(listener.ip(), client.ip(), header)
+        build_segment(listener.ip(), client.ip(), header)
     }
 }
 
@@ -71,6 +76,8 @@ pub enum Queued {
     First(Packet),
     /// An ICMP error on its way to the client of this flow.
     Unreachable(FlowKey),
+    /// A later segment of a connection. The key has its source and its destination.
+    Segment(FlowKey, Content),
     /// A packet that cannot be forwarded, and continues to the ordinary listener.
     Unsupported,
 }
@@ -80,20 +87,9 @@ pub fn classify(bytes: &[u8]) -> Queued {
     parse(bytes).unwrap_or(Queued::Unsupported)
 }
 
-/// Builds an ACK that is almost certainly outside the receiver's window. The receiver responds with
-/// an ACK that has its current sequence numbers (RFC 9293, section 3.10.7.4).
-pub(crate) fn probe(from: SocketAddr, to: SocketAddr) -> Option<Vec<u8>> {
-    let mut header = TcpHeader::new(from.port(), to.port(), 0, 0);
-    header.ack = true;
-    segment(from.ip(), to.ip(), header)
-}
-
 /// Splits a large IPv6 packet, because the kernel fragments an IPv6 packet from a raw socket only
-/// if conntrack has reassembled it. Returns `None` for a packet that needs no fragments.
+/// if conntrack has reassembled it. Returns `None` for a packet that cannot be split.
 pub(crate) fn ipv6_fragments(packet: &[u8], identification: u32) -> Option<Vec<Vec<u8>>> {
-    if packet.len() <= ETHERNET_MTU {
-        return None;
-    }
     let (mut header, payload) = Ipv6Header::from_slice(packet).ok()?;
     let next_header = header.next_header;
     // Hop-by-hop options would have to precede the fragment header.
@@ -130,6 +126,9 @@ fn parse(bytes: &[u8]) -> Option<Queued> {
     let (payload_length, sequence, has_timestamps) = match key.protocol {
         Protocol::Tcp => {
             let tcp = TcpSlice::from_slice(transport.payload).ok()?;
+            if let Some(content) = Content::of(&tcp) {
+                return Some(Queued::Segment(key, content));
+            }
             let mut options = tcp.options_iterator().map_while(Result::ok);
             let has_timestamps = options.any(|o| matches!(o, TcpOptionElement::Timestamp(..)));
             (tcp.payload().len(), tcp.sequence_number(), has_timestamps)
@@ -150,7 +149,7 @@ fn key_of(ip: &LaxIpSlice<'_>) -> Option<FlowKey> {
     })
 }
 
-fn segment(from: IpAddr, to: IpAddr, header: TcpHeader) -> Option<Vec<u8>> {
+pub(crate) fn build_segment(from: IpAddr, to: IpAddr, header: TcpHeader) -> Option<Vec<u8>> {
     let builder = match (from, to) {
         (IpAddr::V4(from), IpAddr::V4(to)) => {
             PacketBuilder::ipv4(from.octets(), to.octets(), HOP_LIMIT)

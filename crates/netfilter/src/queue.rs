@@ -9,7 +9,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use tidegate_net::netlink::frame::{Encode as _, attribute, be32_attribute, messages};
 
 use crate::error::{Error, Feature};
-use crate::packet::{Queued, classify};
+use crate::packet::{Packet, Queued, classify};
 use crate::socket::{Request, Socket, attributes_of, is_overflow};
 
 const QUEUE: Feature = Feature { name: "the netfilter queue", modules: "nfnetlink_queue" };
@@ -30,6 +30,8 @@ const NFQA_CFG_PARAMS: u16 = 2;
 const NFQA_CFG_QUEUE_MAXLEN: u16 = 3;
 const NFQNL_CFG_CMD_BIND: u8 = 1;
 const NFQNL_COPY_PACKET: u8 = 2;
+/// The position of the hook's number in `struct nfqnl_msg_packet_hdr`.
+const HOOK_OFFSET: usize = 6;
 
 pub(crate) struct Queue {
     socket: Socket,
@@ -66,9 +68,14 @@ impl Queue {
         self.number
     }
 
-    /// Passes copies of the waiting packets to `each`. The kernel then drops the originals, except
-    /// for unsupported packets.
-    pub(crate) fn receive(&mut self, mut each: impl FnMut(Queued)) -> io::Result<Received> {
+    /// Passes copies of the waiting packets to `each`, and the kernel drops the originals. The
+    /// datagrams of flows that have an entry go to `copies` instead. They continue on their way, as
+    /// captured segments and unsupported packets do.
+    pub(crate) fn receive(
+        &mut self,
+        copies: &mut Vec<Packet>,
+        mut each: impl FnMut(Queued),
+    ) -> io::Result<Received> {
         let mut received = Received { more: true, dropped: 0 };
         let previous_id = self.last_id;
         self.verdicts.clear();
@@ -90,13 +97,25 @@ impl Queue {
                 let Some(id) = be32_attribute(attributes, NFQA_PACKET_HDR) else { continue };
                 received.dropped += u64::from(id.wrapping_sub(self.last_id).saturating_sub(1));
                 self.last_id = id;
+                let header = attribute(attributes, NFQA_PACKET_HDR).unwrap_or_default();
+                let has_entry = header.get(HOOK_OFFSET) == Some(&(libc::NF_INET_PRE_ROUTING as u8));
                 match classify(attribute(attributes, NFQA_PAYLOAD).unwrap_or_default()) {
-                    Queued::Unsupported => {
+                    Queued::First(packet) if has_entry => copies.push(packet),
+                    Queued::Unsupported => {}
+                    queued @ Queued::Segment(..) => {
+                        each(queued);
+                        // The rest of the chain must see the segment, in case its flow was cut.
                         let request = request(NFQNL_MSG_VERDICT, self.number);
-                        put_verdict(&mut self.verdicts, request, libc::NF_ACCEPT, id);
+                        put_verdict(&mut self.verdicts, request, libc::NF_REPEAT, id);
+                        continue;
                     }
-                    queued => each(queued),
+                    queued => {
+                        each(queued);
+                        continue;
+                    }
                 }
+                let request = request(NFQNL_MSG_VERDICT, self.number);
+                put_verdict(&mut self.verdicts, request, libc::NF_ACCEPT, id);
             }
         }
         if self.last_id != previous_id {

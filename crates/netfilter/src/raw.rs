@@ -3,11 +3,15 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
+use rustix::net::sockopt;
 use socket2::{Domain, Socket, Type};
 
 use crate::error::Error;
 use crate::packet::ipv6_fragments;
 use crate::socket::raise_buffer_limits;
+
+/// Every IPv6 path carries packets of this size.
+pub(crate) const MIN_IPV6_MTU: usize = 1280;
 
 /// Raw sockets that send packets with any source address, and receive nothing.
 pub(crate) struct RawSender {
@@ -32,22 +36,33 @@ impl RawSender {
 
     /// Sends `packet`, whose header names `destination`. A failure, such as a missing route or a
     /// firewall's verdict, counts as packet loss.
-    pub(crate) fn send(&mut self, packet: &[u8], destination: IpAddr) {
-        let address = SocketAddr::new(destination, 0).into();
-        if destination.is_ipv4() {
-            let _ = self.v4.send_to(packet, &address);
-            return;
+    pub(crate) fn send(&self, packet: &[u8], destination: IpAddr) {
+        let socket = if destination.is_ipv4() { Some(&self.v4) } else { self.v6.as_ref() };
+        if let Some(socket) = socket {
+            let _ = socket.send_to(packet, &SocketAddr::new(destination, 0).into());
         }
-        let Some(socket) = &self.v6 else { return };
+    }
+
+    /// Sends an IPv6 packet in fragments that fit every path.
+    pub(crate) fn send_fragments(&mut self, packet: &[u8], destination: IpAddr) {
         let Some(fragments) = ipv6_fragments(packet, self.fragment_id) else {
-            let _ = socket.send_to(packet, &address);
-            return;
+            return self.send(packet, destination);
         };
         self.fragment_id = self.fragment_id.wrapping_add(1);
         for fragment in fragments {
-            let _ = socket.send_to(&fragment, &address);
+            self.send(&fragment, destination);
         }
     }
+}
+
+/// Returns the MTU of the IPv6 path to `peer`, as far as this host knows it.
+pub(crate) fn ipv6_path_mtu(peer: SocketAddr) -> usize {
+    let query = || -> io::Result<u32> {
+        let socket = Socket::new(Domain::IPV6, Type::DGRAM, None)?;
+        socket.connect(&peer.into())?;
+        Ok(sockopt::ipv6_mtu(&socket)?)
+    };
+    query().map_or(MIN_IPV6_MTU, |mtu| mtu as usize)
 }
 
 fn open_socket(domain: Domain) -> io::Result<Socket> {

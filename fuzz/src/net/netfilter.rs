@@ -8,6 +8,7 @@ pub fn fuzz(bytes: &[u8]) {
     if let Queued::First(packet) = classify(bytes) {
         assert_eq!(packet.size(), bytes.len());
         assert!(packet.payload().len() < packet.size());
+        assert!(!packet.is_dns_query() || packet.payload().len() >= 17);
         assert_eq!(packet.key.client.is_ipv4(), packet.key.listener.is_ipv4());
     }
     let _ = decode_entry(bytes);

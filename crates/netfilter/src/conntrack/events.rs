@@ -5,18 +5,14 @@ use std::collections::HashMap;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 
-use socket2::SockFilter;
-use tidegate_net::netlink::frame::{HEADER_LENGTH, messages};
+use tidegate_net::netlink::frame::messages;
 
 use super::Conntrack;
-use super::message::{
-    CTA_PROTOINFO, CTA_PROTOINFO_TCP, CTA_PROTOINFO_TCP_STATE, CTA_STATUS, Entry,
-    IPCTNL_MSG_CT_DELETE, IPS_DST_NAT, TCP_CLOSE, TCP_ESTABLISHED, TCP_FIN_WAIT, TCP_TIME_WAIT,
-    decode_entry,
-};
+use super::event_filter::{ALL_PORTS, EventFilter, program};
+use super::message::{Entry, IPCTNL_MSG_CT_DELETE, decode_entry};
 use crate::error::Error;
 use crate::flow::{Ending, Event, FlowKey, FlowState, Protocol};
-use crate::socket::{FAMILY_HEADER_LENGTH, Socket, is_overflow};
+use crate::socket::{Socket, is_overflow};
 
 /// `NF_NETLINK_CONNTRACK_UPDATE` and `NF_NETLINK_CONNTRACK_DESTROY`.
 const GROUPS: u32 = 0b110;
@@ -35,9 +31,14 @@ impl Events {
     /// Subscribes to the events that were not caused by the socket with `own_port_id`.
     pub(crate) fn open(own_port_id: u32) -> Result<Events, Error> {
         let socket = Socket::open(GROUPS)?;
-        let attached = socket.attach_filter(&filter(own_port_id));
+        let attached = socket.attach_filter(&program(own_port_id, &[ALL_PORTS]));
         attached.map_err(|source| Error::Io { action: "filter conntrack events", source })?;
         Ok(Events { socket, closed: Vec::new(), graceful: HashMap::new() })
+    }
+
+    /// Returns a handle to the socket's filter.
+    pub(crate) fn filter(&self, own_port_id: u32) -> io::Result<EventFilter> {
+        Ok(EventFilter::new(self.as_fd().try_clone_to_owned()?, own_port_id))
     }
 
     /// Appends the waiting events to `events`, and returns whether more may be waiting.
@@ -107,53 +108,4 @@ fn removal(&Entry { flow, has_reply, .. }: &Entry) -> Event {
     } else {
         Event::Ended(flow)
     }
-}
-
-/// Builds a classic BPF program for entries with destination NAT. It passes the removals that
-/// another socket or the kernel caused, and the relevant changes that a packet caused.
-fn filter(own_port_id: u32) -> Vec<SockFilter> {
-    use libc::{
-        BPF_ABS, BPF_B, BPF_H, BPF_IMM, BPF_IND, BPF_JEQ, BPF_JMP, BPF_JSET, BPF_LD, BPF_LDX,
-        BPF_MISC, BPF_RET, BPF_TAX, BPF_W, SKF_AD_NLATTR, SKF_AD_NLATTR_NEST, SKF_AD_OFF,
-    };
-    const TYPE_OFFSET: u32 = 4;
-    const PORT_ID_OFFSET: u32 = 12;
-    const VALUE_OFFSET: u32 = 4;
-    let op = |code: u32, k: u32| SockFilter::new(code as u16, 0, 0, k);
-    let (accept, reject) = (|| op(BPF_RET, u32::MAX), || op(BPF_RET, 0));
-    // A jump skips `yes` or `no` instructions.
-    let jump = |test: u32, k: u32, yes, no| SockFilter::new((BPF_JMP | test) as u16, yes, no, k);
-    let if_equal = |k: u32| jump(BPF_JEQ, k, 0, 1);
-    // These set A to the offset of an attribute, or to 0.
-    let search = |extension: i32, kind: u16| {
-        let load = op(BPF_LD | BPF_W | BPF_ABS, (SKF_AD_OFF + extension) as u32);
-        [op(BPF_LDX | BPF_IMM, kind.into()), load]
-    };
-    let first_attribute = || op(BPF_LD | BPF_IMM, (HEADER_LENGTH + FAMILY_HEADER_LENGTH) as u32);
-    let load_value =
-        |size: u32| [op(BPF_MISC | BPF_TAX, 0), op(BPF_LD | size | BPF_IND, VALUE_OFFSET)];
-    let load_port_id = || op(BPF_LD | BPF_W | BPF_ABS, PORT_ID_OFFSET);
-
-    let mut program = vec![first_attribute()];
-    program.extend(search(SKF_AD_NLATTR, CTA_STATUS));
-    program.extend(load_value(BPF_W));
-    program.extend([jump(BPF_JSET, IPS_DST_NAT, 1, 0), reject()]);
-    // BPF loads in network byte order, but the netlink header is in host byte order.
-    program.push(op(BPF_LD | BPF_H | BPF_ABS, TYPE_OFFSET));
-    program.push(jump(BPF_JEQ, IPCTNL_MSG_CT_DELETE.to_be().into(), 0, 4));
-    program.extend([load_port_id(), if_equal(own_port_id.to_be()), reject(), accept()]);
-    // Two processes would otherwise respond to each other's updates forever.
-    program.extend([load_port_id(), jump(BPF_JEQ, 0, 1, 0), reject()]);
-    // An update without a TCP state concerns a UDP flow.
-    program.push(first_attribute());
-    program.extend(search(SKF_AD_NLATTR, CTA_PROTOINFO));
-    program.extend([if_equal(0), accept()]);
-    program.extend(search(SKF_AD_NLATTR_NEST, CTA_PROTOINFO_TCP));
-    program.extend(search(SKF_AD_NLATTR_NEST, CTA_PROTOINFO_TCP_STATE));
-    program.extend(load_value(BPF_B));
-    for state in [TCP_ESTABLISHED, TCP_FIN_WAIT, TCP_TIME_WAIT, TCP_CLOSE] {
-        program.extend([if_equal(state.into()), accept()]);
-    }
-    program.push(reject());
-    program
 }

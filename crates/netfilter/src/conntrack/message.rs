@@ -7,9 +7,11 @@ use std::time::Duration;
 use tidegate_net::netlink::frame::{Encode as _, attribute, attributes};
 
 use crate::flow::{
-    BACKEND_FIN_LABEL, BACKEND_RESET_LABEL, CLIENT_FIN_LABEL, CUT_LABEL, Counters, Ending,
-    FLOW_LABEL, Flow, FlowCopy, FlowKey, FlowState, NewFlow, Protocol,
+    BACKEND_FIN_LABEL, BACKEND_RESET_LABEL, CAPTURE_LABEL, CAPTURED_LABELS, CLIENT_FIN_LABEL,
+    COPY_LABEL, CUT_LABEL, Counters, Ending, FLOW_LABEL, Flow, FlowCopy, FlowKey, FlowState,
+    NewFlow, Protocol,
 };
+use crate::segment::Capture;
 use crate::socket::{Request, attributes_of};
 
 pub(super) const IPCTNL_MSG_CT_NEW: u16 = 0x100;
@@ -17,7 +19,7 @@ pub(super) const IPCTNL_MSG_CT_GET: u16 = 0x101;
 pub(super) const IPCTNL_MSG_CT_DELETE: u16 = 0x102;
 pub(super) const IPCTNL_MSG_CT_GET_STATS: u16 = 0x105;
 
-const CTA_TUPLE_ORIG: u16 = 1;
+pub(super) const CTA_TUPLE_ORIG: u16 = 1;
 const CTA_TUPLE_REPLY: u16 = 2;
 pub(super) const CTA_STATUS: u16 = 3;
 pub(super) const CTA_PROTOINFO: u16 = 4;
@@ -27,14 +29,15 @@ const CTA_COUNTERS_ORIG: u16 = 9;
 const CTA_COUNTERS_REPLY: u16 = 10;
 const CTA_NAT_DST: u16 = 13;
 const CTA_LABELS: u16 = 22;
+const CTA_LABELS_MASK: u16 = 23;
 const CTA_STATUS_MASK: u16 = 26;
 const CTA_TUPLE_IP: u16 = 1;
-const CTA_TUPLE_PROTO: u16 = 2;
+pub(super) const CTA_TUPLE_PROTO: u16 = 2;
 const CTA_IP_V4_SRC: u16 = 1;
 const CTA_IP_V6_SRC: u16 = 3;
 const CTA_PROTO_NUM: u16 = 1;
 const CTA_PROTO_SRC_PORT: u16 = 2;
-const CTA_PROTO_DST_PORT: u16 = 3;
+pub(super) const CTA_PROTO_DST_PORT: u16 = 3;
 pub(super) const CTA_PROTOINFO_TCP: u16 = 1;
 pub(super) const CTA_PROTOINFO_TCP_STATE: u16 = 1;
 const CTA_PROTOINFO_TCP_FLAGS_ORIGINAL: u16 = 4;
@@ -47,7 +50,7 @@ const CTA_NAT_V6_MINIP: u16 = 4;
 const CTA_PROTONAT_PORT_MIN: u16 = 1;
 const CTA_PROTONAT_PORT_MAX: u16 = 2;
 
-const IPS_SEEN_REPLY: u32 = 1 << 1;
+pub(crate) const IPS_SEEN_REPLY: u32 = 1 << 1;
 pub(crate) const IPS_ASSURED: u32 = 1 << 2;
 const IPS_CONFIRMED: u32 = 1 << 3;
 pub(crate) const IPS_DST_NAT: u32 = 1 << 5;
@@ -65,6 +68,7 @@ pub(super) const TCP_TIME_WAIT: u8 = 7;
 pub(super) const TCP_CLOSE: u8 = 8;
 const IP_CT_TCP_FLAG_CLOSE_INIT: u8 = 0x04;
 const IP_CT_TCP_FLAG_BE_LIBERAL: u8 = 0x08;
+const IP_CT_TCP_FLAG_MAXACK_SET: u8 = 0x20;
 
 /// The tag occupies labels 64 to 95, far from the low numbers that administrators assign.
 const TAG_SHIFT: u32 = 64;
@@ -85,6 +89,9 @@ pub struct Entry {
     /// Whether one of the ends has reset the connection, and the node has not cut it.
     pub(super) is_aborted: bool,
     pub(super) has_both_fins: bool,
+    pub(super) is_cut: bool,
+    pub(super) is_time_wait: bool,
+    pub(super) has_copy_label: bool,
 }
 
 /// Decodes the body of a reply or an event.
@@ -143,7 +150,19 @@ pub fn decode_entry(body: &[u8]) -> Option<Entry> {
     let is_aborted = tcp_state == Some(TCP_CLOSE) && !has_label(CUT_LABEL);
     let is_ours = has_label(FLOW_LABEL);
     let has_both_fins = has_label(CLIENT_FIN_LABEL) && has_label(BACKEND_FIN_LABEL);
-    Some(Entry { flow, is_ours, is_liberal, has_reply, is_aborted, has_both_fins })
+    let has_copy_label = has_label(COPY_LABEL);
+    let (is_cut, is_time_wait) = (has_label(CUT_LABEL), tcp_state == Some(TCP_TIME_WAIT));
+    Some(Entry {
+        flow,
+        is_cut,
+        is_time_wait,
+        is_ours,
+        is_liberal,
+        has_reply,
+        is_aborted,
+        has_both_fins,
+        has_copy_label,
+    })
 }
 
 /// A request about one entry.
@@ -158,8 +177,15 @@ pub(super) enum Operation {
     SetTimeout(FlowKey, Duration),
     /// Makes the kernel translate TCP segments that are outside the window that it has seen.
     MakeLiberal(FlowKey),
+    /// Removes the label with which the datagrams of a UDP flow pass the queue.
+    StopCopying(FlowCopy),
     /// Labels the flow as cut, and makes it expire after this time regardless of its packets.
     Cut(FlowCopy, Duration),
+    /// Requests the next segments of a connection, and prepares its entry for a challenge.
+    Capture {
+        capture: Capture,
+        is_time_wait: bool,
+    },
 }
 
 impl Operation {
@@ -174,6 +200,8 @@ impl Operation {
             | Operation::Restore(FlowCopy { key, .. }, _) => (IPCTNL_MSG_CT_NEW, CREATE, key),
             Operation::SetTimeout(key, _)
             | Operation::MakeLiberal(key)
+            | Operation::Capture { capture: Capture { flow: FlowCopy { key, .. }, .. }, .. }
+            | Operation::StopCopying(FlowCopy { key, .. })
             | Operation::Cut(FlowCopy { key, .. }, _) => (IPCTNL_MSG_CT_NEW, 0, key),
         };
         let family = if key.client.is_ipv4() { libc::AF_INET } else { libc::AF_INET6 } as u8;
@@ -189,27 +217,34 @@ impl Operation {
         match self {
             Operation::Get(_) | Operation::Delete(_) | Operation::DeleteByReply(_) => {}
             Operation::Create(flow) => {
-                put_new_entry(out, key, flow.backend, flow.tag, INITIAL_TIMEOUT);
+                let copy_label = u128::from(key.protocol == Protocol::Udp) << COPY_LABEL;
+                let labels = labels(flow.tag) | copy_label;
+                put_new_entry(out, key, flow.backend, labels, INITIAL_TIMEOUT);
                 if let Some(source) = flow.source {
                     put_nat(out, CTA_NAT_SRC, source, &SOURCE_PORTS);
                 }
             }
             Operation::Restore(FlowCopy { backend, source, tag, .. }, timeout) => {
-                put_new_entry(out, key, backend, tag, timeout);
+                put_new_entry(out, key, backend, labels(tag), timeout);
                 put_nat(out, CTA_NAT_SRC, source.ip(), &(source.port()..=source.port()));
                 out.put_be32(CTA_STATUS, ESTABLISHED_STATUS);
                 if key.protocol == Protocol::Tcp {
-                    put_liberal_tracking(out, Some(TCP_ESTABLISHED));
+                    put_liberal_tracking(out, Some(TCP_ESTABLISHED), 0);
                 }
             }
             Operation::SetTimeout(_, timeout) => put_timeout(out, timeout),
-            Operation::MakeLiberal(_) => put_liberal_tracking(out, None),
+            Operation::MakeLiberal(_) => put_liberal_tracking(out, None, 0),
+            Operation::StopCopying(copy) => {
+                out.put_attribute(CTA_LABELS, &labels(copy.tag).to_ne_bytes());
+            }
             Operation::Cut(copy, timeout) => {
                 put_timeout(out, timeout);
                 out.put_be32(CTA_STATUS, ESTABLISHED_STATUS | IPS_FIXED_TIMEOUT);
-                put_liberal_tracking(out, None);
-                out.put_attribute(CTA_LABELS, &(labels(copy.tag) | 1 << CUT_LABEL).to_ne_bytes());
+                put_liberal_tracking(out, None, 0);
+                let labels = labels(copy.tag) | 1 << CUT_LABEL | 1 << CAPTURE_LABEL;
+                out.put_attribute(CTA_LABELS, &labels.to_ne_bytes());
             }
+            Operation::Capture { capture, is_time_wait } => put_capture(out, capture, is_time_wait),
         }
     }
 }
@@ -270,13 +305,13 @@ fn put_new_entry(
     out: &mut Vec<u8>,
     key: FlowKey,
     backend: SocketAddr,
-    tag: u32,
+    labels: u128,
     timeout: Duration,
 ) {
     put_tuple(out, CTA_TUPLE_REPLY, key.protocol, key.listener, key.client);
     put_nat(out, CTA_NAT_DST, backend.ip(), &(backend.port()..=backend.port()));
     put_timeout(out, timeout);
-    out.put_attribute(CTA_LABELS, &labels(tag).to_ne_bytes());
+    out.put_attribute(CTA_LABELS, &labels.to_ne_bytes());
 }
 
 fn put_tuple(out: &mut Vec<u8>, kind: u16, protocol: Protocol, from: SocketAddr, to: SocketAddr) {
@@ -314,16 +349,36 @@ fn put_timeout(out: &mut Vec<u8>, timeout: Duration) {
     out.put_be32(CTA_TIMEOUT, u32::try_from(timeout.as_secs()).unwrap_or(u32::MAX));
 }
 
-fn put_liberal_tracking(out: &mut Vec<u8>, state: Option<u8>) {
+fn put_capture(out: &mut Vec<u8>, Capture { ends, is_cut, .. }: Capture, is_time_wait: bool) {
+    let (mut labels, mut mask) = (1_u128 << CAPTURE_LABEL, 1_u128 << CAPTURE_LABEL);
+    for (label, is_wanted) in CAPTURED_LABELS.into_iter().zip(ends) {
+        labels |= u128::from(!is_wanted) << label;
+        mask |= 1 << label;
+    }
+    // A SYN would replace an entry that conntrack considers closed.
+    if is_cut {
+        // Earlier resets must block neither a further challenge nor a further reset.
+        mask |= 1 << BACKEND_RESET_LABEL;
+        let cleared = IP_CT_TCP_FLAG_CLOSE_INIT | IP_CT_TCP_FLAG_MAXACK_SET;
+        put_liberal_tracking(out, Some(TCP_ESTABLISHED), cleared);
+    } else if is_time_wait {
+        // The connection is open, so conntrack has counted one FIN twice.
+        put_liberal_tracking(out, Some(TCP_CLOSE_WAIT), 0);
+    }
+    out.put_attribute(CTA_LABELS, &labels.to_ne_bytes());
+    out.put_attribute(CTA_LABELS_MASK, &mask.to_ne_bytes());
+}
+
+fn put_liberal_tracking(out: &mut Vec<u8>, state: Option<u8>, cleared_flags: u8) {
     // `struct nf_ct_tcp_flags` has the flags and their mask.
-    const LIBERAL: [u8; 2] = [IP_CT_TCP_FLAG_BE_LIBERAL; 2];
+    let flags = [IP_CT_TCP_FLAG_BE_LIBERAL, IP_CT_TCP_FLAG_BE_LIBERAL | cleared_flags];
     out.put_nested(CTA_PROTOINFO, |out| {
         out.put_nested(CTA_PROTOINFO_TCP, |out| {
             if let Some(state) = state {
                 out.put_attribute(CTA_PROTOINFO_TCP_STATE, &[state]);
             }
-            out.put_attribute(CTA_PROTOINFO_TCP_FLAGS_ORIGINAL, &LIBERAL);
-            out.put_attribute(CTA_PROTOINFO_TCP_FLAGS_REPLY, &LIBERAL);
+            out.put_attribute(CTA_PROTOINFO_TCP_FLAGS_ORIGINAL, &flags);
+            out.put_attribute(CTA_PROTOINFO_TCP_FLAGS_REPLY, &flags);
         });
     });
 }

@@ -2,10 +2,12 @@
 
 use std::collections::HashSet;
 use std::io;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use tidegate_net::netlink::frame::messages;
 
+pub use self::event_filter::EventFilter;
 pub(crate) use self::events::Events;
 use self::message::{Entry, IPCTNL_MSG_CT_GET_STATS, Operation, decode_entry, dump_request};
 use self::retirement::{LINGER, Retirement};
@@ -13,6 +15,8 @@ use crate::error::{CreateError, Error, Feature};
 use crate::flow::{Flow, FlowCopy, FlowKey, FlowState, NewFlow, Protocol};
 use crate::socket::{Request, Socket};
 
+mod capture;
+mod event_filter;
 mod events;
 pub(crate) mod message;
 mod retirement;
@@ -50,7 +54,8 @@ impl Conntrack {
     /// the window that this host has seen would miss NAT, and the local stack would reset the
     /// connection. The handshake stays strict, so that a guessed ACK cannot complete it.
     ///
-    /// The entry of a closed connection is retired, in case its event was lost.
+    /// The entry of a closed connection is retired, in case its event was lost. A UDP flow stops
+    /// supplying [copies](crate::Batch::copies).
     pub fn get(&mut self, keys: &[FlowKey], mut each: impl FnMut(Flow)) -> io::Result<()> {
         let (mut updates, mut retirement) = (Vec::new(), self.retirement);
         self.read(keys, |entry| {
@@ -59,6 +64,9 @@ impl Conntrack {
             let is_open = matches!(flow.state, FlowState::Established | FlowState::HalfClosed);
             if flow.key.protocol == Protocol::Tcp && is_open && !is_liberal {
                 updates.push(Operation::MakeLiberal(flow.key));
+            }
+            if entry.has_copy_label {
+                updates.push(Operation::StopCopying(FlowCopy::from(&flow)));
             }
             each(flow);
         })?;
@@ -74,6 +82,22 @@ impl Conntrack {
             each(flow);
         })?;
         self.change(deletions)
+    }
+
+    /// Ends these flows, and passes their final state to `each`. The kernel rejects all further
+    /// segments of a TCP connection with resets, so an idle end must be made to
+    /// [send one](crate::Signal::Challenge). The other entries are deleted.
+    pub fn cut(&mut self, keys: &[FlowKey], mut each: impl FnMut(Flow)) -> io::Result<()> {
+        let mut operations = Vec::new();
+        self.read(keys, |Entry { flow, .. }| {
+            if flow.key.protocol == Protocol::Udp || flow.state == FlowState::Unanswered {
+                operations.push(Operation::Delete(flow.key));
+            } else if flow.state != FlowState::Closed {
+                operations.push(Operation::Cut(FlowCopy::from(&flow), LINGER));
+            }
+            each(flow);
+        })?;
+        self.change(operations)
     }
 
     /// Sets the time after which these flows expire. The next packet restores the kernel's timeout.
@@ -121,6 +145,13 @@ impl Conntrack {
         self.socket.port_id()
     }
 
+    /// Returns the backend of a flow, without changing its entry.
+    pub(crate) fn backend_of(&mut self, key: FlowKey) -> io::Result<Option<SocketAddr>> {
+        let mut backend = None;
+        self.read(&[key], |entry| backend = Some(entry.flow.backend))?;
+        Ok(backend)
+    }
+
     /// Creates entries for new flows, and returns the failures, sorted by key.
     pub(crate) fn create(&mut self, flows: &[NewFlow]) -> io::Result<Vec<(FlowKey, CreateError)>> {
         let create = |flow: &NewFlow| Operation::Create(*flow);
@@ -134,27 +165,6 @@ impl Conntrack {
         })?;
         failures.sort_unstable_by_key(|(key, _)| *key);
         Ok(failures)
-    }
-
-    /// Labels the TCP connections among these flows as cut and returns them. It deletes the flows
-    /// that have no connection to reset.
-    pub(crate) fn cut(
-        &mut self,
-        keys: &[FlowKey],
-        mut each: impl FnMut(Flow),
-    ) -> io::Result<Vec<FlowCopy>> {
-        let (mut connections, mut operations) = (Vec::new(), Vec::new());
-        self.read(keys, |Entry { flow, .. }| {
-            if flow.key.protocol == Protocol::Udp || flow.state == FlowState::Unanswered {
-                operations.push(Operation::Delete(flow.key));
-            } else if flow.state != FlowState::Closed {
-                connections.push(FlowCopy::from(&flow));
-                operations.push(Operation::Cut(FlowCopy::from(&flow), LINGER));
-            }
-            each(flow);
-        })?;
-        self.change(operations)?;
-        Ok(connections)
     }
 
     /// Passes the closed connections among these flows to `each`, and retires their entries.

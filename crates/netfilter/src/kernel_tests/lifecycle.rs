@@ -130,9 +130,11 @@ fn cut_resets_both_idle_ends() {
         for preserve_client_ip in [false, true] {
             let (key, connection) = node.connect_as(&lab, family, preserve_client_ip);
             connection.exchange(100);
-            let mut cut = Vec::new();
-            node.datapath.cut(&[key], |flow| cut.push(flow.key)).unwrap();
-            assert_eq!(cut, [key]);
+            node.cut(key);
+            block_until("the backend has no connection", || {
+                node.receive();
+                connection.server.peer_addr().is_err()
+            });
             assert_eq!(read_error(&connection.client), ErrorKind::ConnectionReset);
             assert_eq!(read_error(&connection.server), ErrorKind::ConnectionReset);
             let flow = node.get(key).unwrap();
@@ -171,6 +173,7 @@ fn udp_flow_reports_its_reply_its_closed_port_and_its_expiry() {
         node.datapath.resend(&second);
         node.datapath.flush().unwrap();
         client.send(b"3").unwrap();
+        assert_eq!(node.next_copy().payload(), b"3");
         let mut buffer = [0];
         for expected in [b"1", b"2", b"3"] {
             let source = server.recv_from(&mut buffer).unwrap().1;

@@ -3,10 +3,13 @@
 use std::collections::VecDeque;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use tidegate_test_support::wait::{TEST_TIMEOUT, poll_for};
+use tidegate_test_support::wait::{TEST_TIMEOUT, block_until, poll_for};
 
 use super::lab::{Connection, Family, Lab, NODE, PORT};
-use crate::{Batch, Datapath, Event, Firewall, Flow, FlowKey, Listener, NewFlow, Packet, Protocol};
+use crate::{
+    Batch, Datapath, End, Event, Firewall, Flow, FlowCopy, FlowKey, Listener, NewFlow, Packet,
+    Protocol, Segment, Signal,
+};
 
 pub(super) const TAG: u32 = 0xfeed_f00d;
 
@@ -14,6 +17,8 @@ pub(super) struct Node {
     pub(super) datapath: Datapath,
     pub(super) firewall: Firewall,
     pub(super) packets: VecDeque<Packet>,
+    pub(super) copies: Vec<Packet>,
+    pub(super) segments: Vec<Segment>,
     pub(super) events: Vec<Event>,
     pub(super) dropped: u64,
 }
@@ -35,7 +40,8 @@ impl Node {
         let datapath = Datapath::open().unwrap();
         let mut firewall = Firewall::open(datapath.queue_number()).unwrap();
         firewall.set_listeners(&listeners()).unwrap();
-        Node { datapath, firewall, packets: VecDeque::new(), events: Vec::new(), dropped: 0 }
+        let (packets, copies, segments, events) = Default::default();
+        Node { datapath, firewall, packets, copies, segments, events, dropped: 0 }
     }
 
     pub(super) fn receive(&mut self) {
@@ -43,6 +49,8 @@ impl Node {
         while batch.more {
             self.datapath.receive(&mut batch).unwrap();
             self.packets.extend(batch.packets.drain(..));
+            self.copies.append(&mut batch.copies);
+            self.segments.append(&mut batch.segments);
             self.events.append(&mut batch.events);
             self.dropped += batch.dropped;
         }
@@ -55,6 +63,15 @@ impl Node {
             self.packets.pop_front()
         });
         packet.expect("no packet was queued")
+    }
+
+    #[track_caller]
+    pub(super) fn next_copy(&mut self) -> Packet {
+        let copy = poll_for(TEST_TIMEOUT, || {
+            self.receive();
+            (!self.copies.is_empty()).then(|| self.copies.remove(0))
+        });
+        copy.expect("no datagram was copied")
     }
 
     /// Waits for an event for which `select` returns a value, and forgets the events up to it.
@@ -116,6 +133,21 @@ impl Node {
         let mut found = None;
         self.datapath.conntrack().get(&[key], |flow| found = Some(flow)).unwrap();
         found
+    }
+
+    /// Cuts a connection, and challenges both of its ends.
+    pub(super) fn cut(&mut self, key: FlowKey) {
+        let mut cut = Vec::new();
+        self.datapath.conntrack().cut(&[key], |flow| cut.push(FlowCopy::from(&flow))).unwrap();
+        let [flow] = cut[..] else { panic!("{cut:?}") };
+        for end in End::BOTH {
+            self.datapath.signal(&flow, end, Signal::Challenge);
+        }
+        // The captured responses reach the rule that rejects them only when they are read.
+        block_until("the client responds", || {
+            self.receive();
+            self.segments.drain(..).any(|it| it.key == key && it.sender == End::Client)
+        });
     }
 
     pub(super) fn dump(&mut self) -> Vec<Flow> {

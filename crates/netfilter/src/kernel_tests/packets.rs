@@ -44,6 +44,33 @@ fn first_datagram_of_any_size_arrives_complete() {
 
 #[test]
 #[ignore = "needs root, iproute2 and nftables"]
+fn datagrams_of_a_new_flow_are_copied_up_to_a_limit_and_counted_once() {
+    let (lab, mut node) = (Lab::new(), Node::start());
+    for family in FAMILIES {
+        let server = lab.backend.bind_udp(family.backend());
+        for (size, is_read, expected) in [(10, false, 63), (20_000, false, 2), (10, true, 0)] {
+            let (client, payload) = (udp_client(&lab, family), vec![7; size]);
+            client.send(&payload).unwrap();
+            let first = node.next_packet();
+            node.admit(&first, family.backend(), false);
+            assert_eq!(server.recv(&mut [0; 1 << 15]).unwrap(), size);
+            if is_read {
+                node.get(first.key);
+            }
+            for index in 0..70 {
+                client.send(&payload).unwrap();
+                if index < expected {
+                    assert!(node.next_copy().payload() == payload);
+                }
+                assert_eq!(server.recv(&mut [0; 1 << 15]).unwrap(), size);
+            }
+            assert_eq!(node.get(first.key).unwrap().from_client.packets, 71);
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs root, iproute2 and nftables"]
 fn segmentation_offload_keeps_datagram_boundaries() {
     const UDP_SEGMENT: i32 = 103;
     let (lab, mut node) = (Lab::new(), Node::start());

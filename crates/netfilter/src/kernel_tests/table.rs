@@ -71,6 +71,26 @@ fn restore_replaces_entries_that_share_either_tuple() {
 
 #[test]
 #[ignore = "needs root, iproute2 and nftables"]
+fn only_events_of_the_added_ports_are_received() {
+    let (_lab, mut node) = (Lab::new(), Node::start());
+    let mut filter = node.datapath.event_filter().unwrap();
+    filter.add_ports([2..=3]).unwrap();
+    filter.add_ports([5..=5]).unwrap();
+    let mut copies = copies(6);
+    copies.iter_mut().zip(1..).for_each(|(copy, port)| copy.key.listener.set_port(port));
+    assert_eq!(node.datapath.conntrack().restore(&copies, TIMEOUT).unwrap(), []);
+    let keys = Vec::from_iter(copies.iter().map(|copy| copy.key));
+    Conntrack::open().unwrap().remove(&keys, drop).unwrap();
+    node.receive();
+    let ports = node.events.iter().map(|event| match event {
+        Event::Ended(flow) => flow.key.listener.port(),
+        other => panic!("{other:?}"),
+    });
+    assert_eq!(Vec::from_iter(ports), [2, 3, 5]);
+}
+
+#[test]
+#[ignore = "needs root, iproute2 and nftables"]
 fn large_table_is_restored_and_listed_and_lost_events_are_reported() {
     let (_lab, mut node) = (Lab::new(), Node::start());
     let copies = copies(100_000);
@@ -125,7 +145,7 @@ fn entries_of_other_programs_are_neither_listed_nor_removed() {
     let client = connection.client.local_addr().unwrap();
     let key = FlowKey { protocol: Protocol::Tcp, client, listener: target };
     assert_eq!(node.dump(), []);
-    node.datapath.cut(&[key], |flow| panic!("{flow:?}")).unwrap();
+    node.datapath.conntrack().cut(&[key], |flow| panic!("{flow:?}")).unwrap();
     node.datapath.conntrack().remove(&[key], |flow| panic!("{flow:?}")).unwrap();
     connection.exchange(1);
 }

@@ -42,6 +42,10 @@ const NFTA_PAYLOAD_LEN: u16 = 4;
 const NFTA_BITWISE_DREG: u16 = 2;
 const NFTA_BITWISE_LEN: u16 = 3;
 const NFTA_BITWISE_XOR: u16 = 5;
+const NFTA_BYTEORDER_DREG: u16 = 2;
+const NFTA_BYTEORDER_OP: u16 = 3;
+const NFTA_BYTEORDER_LEN: u16 = 4;
+const NFTA_BYTEORDER_SIZE: u16 = 5;
 const NFTA_CT_DIRECTION: u16 = 3;
 const NFTA_CT_SREG: u16 = 4;
 const NFTA_REJECT_TYPE: u16 = 1;
@@ -68,7 +72,7 @@ pub(super) enum QueueStatement {
 pub(super) enum Field {
     Meta(i32),
     Conntrack(i32),
-    /// A part of the tuple in the client's direction.
+    /// A part of the tuple, or a counter, in the client's direction.
     Original(i32),
     Network {
         offset: u32,
@@ -124,7 +128,26 @@ impl Rule {
     }
 
     pub(super) fn label(self, label: u8) -> Rule {
-        self.any_bit(Field::Conntrack(libc::NFT_CT_LABELS), &(1_u128 << label).to_ne_bytes())
+        self.any_label(&[label])
+    }
+
+    pub(super) fn any_label(self, labels: &[u8]) -> Rule {
+        let mask = labels.iter().fold(0_u128, |mask, label| mask | 1_u128 << *label);
+        self.any_bit(Field::Conntrack(libc::NFT_CT_LABELS), &mask.to_ne_bytes())
+    }
+
+    /// Matches if a counter of conntrack does not exceed `max`.
+    pub(super) fn at_most(self, counter: Field, max: u64) -> Rule {
+        const SIZE: u32 = size_of::<u64>() as u32;
+        // The counter is in host byte order, but the kernel compares byte by byte.
+        let converted = self.load(counter).push("byteorder", |out| {
+            out.put_be32(NFTA_REGISTER, REGISTER);
+            out.put_be32(NFTA_BYTEORDER_DREG, REGISTER);
+            out.put_be32(NFTA_BYTEORDER_OP, libc::NFT_BYTEORDER_HTON as u32);
+            out.put_be32(NFTA_BYTEORDER_LEN, SIZE);
+            out.put_be32(NFTA_BYTEORDER_SIZE, SIZE);
+        });
+        converted.compare(libc::NFT_CMP_LTE, &max.to_be_bytes())
     }
 
     /// Matches `address`, or everything if it is unspecified.
@@ -159,6 +182,11 @@ impl Rule {
 
     pub(super) fn discard(self) -> Rule {
         self.verdict(libc::NF_DROP, None)
+    }
+
+    /// Continues in the calling chain.
+    pub(super) fn leave(self) -> Rule {
+        self.verdict(libc::NFT_RETURN, None)
     }
 
     pub(super) fn jump(self, chain: &str) -> Rule {

@@ -6,6 +6,7 @@
 
 use std::future::poll_fn;
 use std::net::{IpAddr, Ipv4Addr};
+use std::ops::RangeInclusive;
 use std::os::fd::OwnedFd;
 use std::pin::pin;
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use std::time::Duration;
 use std::{io, thread};
 
 use tidegate_base::common::time;
-use tidegate_netfilter::{Datapath, Firewall, Listener, Protocol};
+use tidegate_netfilter::{Datapath, EventFilter, Firewall, Listener, Protocol};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::runtime::{self, Runtime};
@@ -21,11 +22,17 @@ use tokio::sync::mpsc;
 use tokio::task::yield_now;
 use tokio::time::sleep;
 
+use super::batching::{Batching, PAUSE};
 use super::engine::Engine;
 use crate::copies::FlowCopy;
+use crate::plan::ListenRange;
 use crate::rule::Snapshot;
 use crate::worker::context::WorkerContext;
 use crate::worker::kernel_link::{KernelLink, SurveyRequest};
+
+/// How long a process that stops following its flows waits for the resets of earlier cuts.
+const RESET_TIMEOUT: Duration = Duration::from_secs(1);
+const RESET_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// An action that runs on the thread.
 pub(super) type Command = Box<dyn FnOnce(&mut Driver) + Send>;
@@ -35,6 +42,7 @@ pub(super) struct Driver {
     pub(super) engine: Engine,
     worker: Arc<WorkerContext>,
     queue_number: u16,
+    event_filter: EventFilter,
     firewall: Option<Firewall>,
     /// The listeners whose first packets are queued.
     installed: Vec<Listener>,
@@ -54,6 +62,7 @@ pub(super) fn spawn(
 ) -> io::Result<thread::JoinHandle<()>> {
     let datapath = Datapath::open()?;
     let queue_fd = datapath.packet_fd().try_clone_to_owned()?;
+    let event_filter = datapath.event_filter()?;
     let (report_start, started) = std::sync::mpsc::sync_channel(1);
     let thread = thread::Builder::new().name("kernel-flows".to_owned()).spawn(move || {
         let (runtime, queue) = match prepare(queue_fd) {
@@ -63,6 +72,7 @@ pub(super) fn spawn(
         drop(report_start);
         let driver = Driver {
             queue_number: datapath.queue_number(),
+            event_filter,
             engine: Engine::new(
                 Arc::clone(&worker),
                 Arc::clone(&link),
@@ -87,7 +97,13 @@ impl Driver {
     }
 
     pub(super) fn follow(&mut self) -> io::Result<()> {
-        self.install(listeners(&self.worker.snapshot.load()))?;
+        let snapshot = self.worker.snapshot.load_full();
+        // Proxy rules count too, because they adopt the connections of former kernel rules.
+        let ranges = snapshot.rules.iter().flat_map(|rule| &rule.plan.listen_ranges);
+        if let Err(error) = self.event_filter.add_ports(ranges.map(ports_of)) {
+            self.engine.report_error("cannot filter conntrack events", &error);
+        }
+        self.install(listeners(&snapshot))?;
         let needs_adoption = self.adopted.as_ref().is_none_or(|adopted| {
             self.installed.iter().any(|listener| !adopted.contains(listener))
         });
@@ -114,6 +130,13 @@ impl Driver {
 
     pub(super) fn detach(&mut self) {
         self.stop_admitting();
+        // The next process does not adopt a connection that was cut.
+        let deadline = time::now() + RESET_TIMEOUT;
+        while self.is_following && self.engine.has_pending_resets() && time::now() < deadline {
+            if !self.turn() {
+                thread::sleep(RESET_POLL_INTERVAL);
+            }
+        }
         self.engine.forget_all();
         self.adopted = None;
         self.is_following = false;
@@ -121,7 +144,7 @@ impl Driver {
 
     pub(super) fn restore(&mut self) -> io::Result<bool> {
         let is_unused = self.is_following && self.installed.is_empty() && self.engine.is_empty();
-        if let Some(firewall) = self.firewall.take_if(|_| is_unused) {
+        if let Some(firewall) = self.firewall.take_if(|_| is_unused && !self.engine.is_closing()) {
             firewall.remove()?;
         }
         Ok(self.firewall.as_mut().map_or(Ok(false), Firewall::restore)?)
@@ -149,7 +172,7 @@ impl Driver {
         mut surveys: mpsc::Receiver<SurveyRequest>,
     ) {
         let mut timer = pin!(sleep(Duration::ZERO));
-        let mut has_more = false;
+        let (mut batching, mut has_more) = (Batching::new(time::now()), false);
         loop {
             tokio::select! {
                 biased;
@@ -159,11 +182,9 @@ impl Driver {
                     command(&mut self);
                 }
                 () = link.cuts_changed.notified() => self.engine.check_cuts(time::now()),
-                Some((survey, done)) = surveys.recv() => {
+                Some(request) = surveys.recv() => {
                     self.turn();
-                    self.engine.survey(&survey);
-                    // Sending fails if the caller has stopped waiting.
-                    let _ = done.send(());
+                    self.engine.survey(request);
                 }
                 Ok(mut ready) = queue.readable(), if self.is_following => ready.clear_ready(),
                 () = poll_fn(|cx| self.engine.poll_wakeups(cx)), if self.is_following => {}
@@ -171,6 +192,11 @@ impl Driver {
                 () = yield_now(), if has_more => {}
             }
             has_more = self.turn();
+            if !has_more && batching.should_pause(self.engine.take_packet_count(), time::now()) {
+                // In the runtime's own sleep, each packet would wake the thread.
+                thread::sleep(PAUSE);
+                has_more = true;
+            }
             if has_more {
                 // A flood must not keep the runtime from its timers.
                 yield_now().await;
@@ -215,8 +241,7 @@ fn listeners(snapshot: &Snapshot) -> Vec<Listener> {
     for rule in snapshot.rules.iter().filter(|rule| rule.plan.forwarding.is_kernel()) {
         let protocol = if rule.plan.udp.is_some() { Protocol::Udp } else { Protocol::Tcp };
         for range in &rule.plan.listen_ranges {
-            let (address, first_port) = (range.first().ip().to_canonical(), range.first().port());
-            let ports = first_port..=first_port + (range.port_count() - 1) as u16;
+            let (address, ports) = (range.first().ip().to_canonical(), ports_of(range));
             if address.is_ipv6() && address.is_unspecified() {
                 let address = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
                 listeners.push(Listener { protocol, address, ports: ports.clone() });
@@ -227,4 +252,9 @@ fn listeners(snapshot: &Snapshot) -> Vec<Listener> {
         }
     }
     listeners
+}
+
+fn ports_of(range: &ListenRange) -> RangeInclusive<u16> {
+    let first = range.first().port();
+    first..=first + (range.port_count() - 1) as u16
 }

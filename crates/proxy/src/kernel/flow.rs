@@ -8,7 +8,7 @@ use std::time::Instant;
 use futures_util::future::LocalBoxFuture;
 use tidegate_base::common::ClientAddr;
 use tidegate_limits::Permit;
-use tidegate_netfilter::{FlowKey, Packet, Protocol};
+use tidegate_netfilter::{FlowCopy, FlowKey, Packet, Protocol};
 
 use super::compact::{CompactAddr, CompactKey, Timestamp};
 use super::handshake::Phase;
@@ -51,6 +51,8 @@ pub(super) struct Flow {
     /// Whether the flow holds limits although its source may be forged.
     pub(super) is_unverified: bool,
     pub(super) is_shadow_rejected: bool,
+    /// Whether the first datagram was a DNS query.
+    pub(super) is_dns: bool,
 }
 
 /// The part of a TCP flow that ends with its handshake.
@@ -91,6 +93,7 @@ impl Flow {
             is_counted: false,
             is_unverified: false,
             is_shadow_rejected: false,
+            is_dns: false,
         }
     }
 
@@ -101,6 +104,26 @@ impl Flow {
 
     pub(super) fn backend(&self) -> Option<SocketAddr> {
         self.backend.map(CompactAddr::get)
+    }
+
+    /// The addresses of an open TCP connection.
+    pub(super) fn connection(&self) -> Option<FlowCopy> {
+        if self.is_udp() {
+            return None;
+        }
+        Some(FlowCopy {
+            key: self.key(),
+            backend: self.backend()?,
+            source: self.source?.get(),
+            tag: 0,
+        })
+    }
+
+    /// Whether the backend replies to this node's own address, so that no other node can carry the
+    /// flow.
+    pub(super) fn is_bound_to_node(&self) -> bool {
+        let movable = [self.key.listener.ip(), self.key.client.ip()];
+        self.source.is_some_and(|source| !movable.contains(&source.ip()))
     }
 
     pub(super) fn client(&self) -> ClientAddr {
@@ -114,6 +137,11 @@ impl Flow {
     /// Whether the kernel has not even counted the first packet, because `nf_conntrack_acct` is off.
     pub(super) fn lacks_counters(&self) -> bool {
         self.has_entry && self.attempts > 0 && self.up.total().packets == 0
+    }
+
+    /// Whether the flow carries DNS queries, and all of them had a response at the last poll.
+    pub(super) fn has_finished_dns_exchange(&self) -> bool {
+        self.is_dns && (1..=self.down.total().packets).contains(&self.up.total().packets)
     }
 
     /// The lease, if the flow says anything about the health of its backend. With `keep_port`, any

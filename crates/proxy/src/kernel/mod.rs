@@ -7,15 +7,17 @@
 //!                                       └─ flow table ─▶ limits, pools, metrics, access log
 //! ```
 //!
-//! `handshake`, `suspicion` and `traffic` are pure. `docs/internals/kernel-forwarding.md` has the
+//! `handshake`, `keepalive`, `suspicion` and `traffic` are pure. `docs/internals/kernel-forwarding.md` has the
 //! state machine.
 
+mod batching;
 mod compact;
 mod driver;
 mod edge;
 mod engine;
 mod flow;
 mod handshake;
+mod keepalive;
 mod opening;
 mod routes;
 mod suspicion;
@@ -35,7 +37,7 @@ use tidegate_base::common::time;
 use tokio::sync::{mpsc, oneshot};
 
 use self::driver::{Command, Driver};
-use crate::copies::{FlowCarrier, FlowChange, FlowCopy, SourceAddresses};
+use crate::copies::{FlowCarrier, FlowChange, FlowCopy, FlowKey, SourceAddresses};
 use crate::worker::kernel_link::KernelLink;
 use crate::workers::Workers;
 
@@ -182,8 +184,8 @@ impl FlowCarrier for KernelPlane {
         self.call_blocking(move |driver| driver.import(&flows))
     }
 
-    fn release(&self, address: IpAddr) {
-        self.call_blocking(move |driver| driver.engine.release(address));
+    fn release(&self, address: IpAddr, unconfirmed: Vec<FlowKey>) {
+        self.call_blocking(move |driver| driver.engine.release(address, &unconfirmed));
     }
 }
 

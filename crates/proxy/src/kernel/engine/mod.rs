@@ -3,6 +3,9 @@
 //! A flow enters through [`Engine::insert`] and leaves through [`Engine::take`], which keep all
 //! counts and indexes consistent.
 
+mod closing;
+mod dns;
+mod liveness;
 mod rejections;
 mod reporting;
 mod retry;
@@ -23,7 +26,8 @@ use std::time::{Duration, Instant};
 use tidegate_base::common::RuleName;
 use tidegate_netfilter::{Batch, CreateError, Event, FlowKey, Packet, Protocol};
 
-use self::retry::Retry;
+use self::closing::Closings;
+use self::liveness::Liveness;
 use super::edge::{Disposal, Edge, Kernel};
 use super::flow::Flow;
 use super::routes::{Routes, RuleBackends, rule_for};
@@ -32,6 +36,7 @@ use super::witnesses::Witnesses;
 use crate::access_log::flood::FloodLines;
 use crate::copies::FlowChange;
 use crate::rule::{Rule, Snapshot};
+use crate::udp::retries::Retries;
 use crate::udp::table::{FlowId, FlowTable, Stage};
 use crate::udp::wakeups::Wakeups;
 use crate::upstream::{AttemptResult, DialError};
@@ -69,13 +74,19 @@ pub(super) struct Engine {
     rules: HashMap<RuleName, RuleState>,
     seen_syns: SeenSyns,
     witnesses: Witnesses,
+    liveness: Liveness,
+    closings: Closings,
     routes: Routes,
     batch: Batch,
+    /// The first packets since the last call of [`Engine::take_packet_count`].
+    packet_count: u32,
     wakeups: Arc<Wakeups>,
     woken: Vec<FlowId>,
-    retries: HashMap<FlowId, Retry>,
+    retries: Retries<FlowId, Packet>,
     /// The UDP flows that try another backend in the next turn, with the error of the last backend.
     refused: BTreeMap<FlowId, Option<DialError>>,
+    /// The additional polls of DNS flows, by their time.
+    dns_polls: BTreeSet<(Instant, FlowId)>,
     journals: HashMap<IpAddr, Vec<FlowChange>>,
     /// The addresses whose first packets are dropped.
     paused: Vec<IpAddr>,
@@ -119,12 +130,16 @@ impl Engine {
             rules: HashMap::new(),
             seen_syns: SeenSyns::default(),
             witnesses: Witnesses::default(),
+            liveness: Liveness::default(),
+            closings: Closings::default(),
             routes: Routes::default(),
             batch: Batch::default(),
+            packet_count: 0,
             wakeups: Arc::default(),
             woken: Vec::new(),
-            retries: HashMap::new(),
+            retries: Retries::new(),
             refused: BTreeMap::new(),
+            dns_polls: BTreeSet::new(),
             journals: HashMap::new(),
             paused: Vec::new(),
             flood_lines: FloodLines::default(),
@@ -146,6 +161,14 @@ impl Engine {
         for event in batch.events.drain(..) {
             self.handle_event(event);
         }
+        if !batch.segments.is_empty() {
+            self.handle_segments(&std::mem::take(&mut batch.segments));
+        }
+        for packet in batch.copies.drain(..) {
+            if let Some(id) = self.find(&packet.key) {
+                self.keep_copy(id, &packet);
+            }
+        }
         for id in refused {
             self.retry_udp(id);
         }
@@ -157,6 +180,8 @@ impl Engine {
             self.scanned_at = now;
             self.scan_openings();
             self.maintain_flows();
+            self.decide_silent_flows();
+            self.maintain_closings();
         }
         self.flush();
         let has_more = batch.more || !self.refused.is_empty();
@@ -179,7 +204,7 @@ impl Engine {
     pub(super) fn turn_interval(&self) -> Duration {
         if self.opening_count > 0 || self.now < self.busy_until {
             BUSY_INTERVAL
-        } else if self.is_empty() {
+        } else if self.is_empty() && !self.is_closing() {
             IDLE_INTERVAL
         } else {
             SCAN_INTERVAL
@@ -190,6 +215,11 @@ impl Engine {
     pub(super) fn poll_wakeups(&mut self, cx: &Context<'_>) -> Poll<()> {
         self.woken.extend(self.wakeups.take(cx, WAKEUPS_PER_TURN));
         if self.woken.is_empty() { Poll::Pending } else { Poll::Ready(()) }
+    }
+
+    /// The number of first packets since the last call.
+    pub(super) fn take_packet_count(&mut self) -> u32 {
+        std::mem::take(&mut self.packet_count)
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -246,6 +276,7 @@ impl Engine {
     fn handle_packets(&mut self, batch: &mut Batch) {
         for packet in batch.packets.drain(..) {
             self.busy_until = self.now + BUSY_PERIOD;
+            self.packet_count = self.packet_count.saturating_add(1);
             if !self.paused.contains(&packet.key.listener.ip()) {
                 self.handle_packet(packet);
             }
@@ -312,6 +343,7 @@ impl Engine {
 
     /// Adds a flow whose hash is not in use.
     fn insert(&mut self, flow: Flow) -> FlowId {
+        self.closings.cancel(&flow.key());
         self.opening_count += usize::from(flow.opening.is_some());
         flow.rule.stats.kernel.flows.fetch_add(1, Relaxed);
         state_of(&mut self.rules, &flow.rule).flow_count += 1;
@@ -324,10 +356,9 @@ impl Engine {
         self.flows.get(id)?;
         self.withdraw_copy(id);
         self.set_unverified(id, false);
-        if !self.retries.is_empty() {
-            self.retries.remove(&id);
-        }
+        self.retries.take(id);
         self.refused.remove(&id);
+        self.liveness.remove(id);
         let flow = self.flows.remove(id)?;
         self.opening_count -= usize::from(flow.opening.is_some());
         flow.rule.stats.kernel.flows.fetch_sub(1, Relaxed);

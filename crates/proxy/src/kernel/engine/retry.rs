@@ -1,40 +1,84 @@
-//! The copies of a UDP flow's queued datagrams, which go to another backend if the first refuses them.
+//! Sends the first datagrams of a UDP flow to another backend if their backend refuses them.
 
-use std::time::{Duration, Instant};
+use std::io;
+use std::sync::Arc;
 
-use tidegate_base::common::BackendSocket;
 use tidegate_netfilter::Packet;
 
-/// How long the copies are kept.
-pub(super) const RETRY_WINDOW: Duration = Duration::from_secs(1);
-/// Maximum number of flows with copies. With `MAX_BYTES`, it bounds the copied data to 8 MiB.
-pub(super) const MAX_RETRIES: usize = 4096;
-/// Maximum total size of a flow's copies.
-const MAX_BYTES: usize = 2048;
-/// Maximum number of a flow's copies.
-const MAX_DATAGRAMS: usize = 8;
+use super::Engine;
+use crate::kernel::edge::Operation;
+use crate::stats::udp::DropReason;
+use crate::udp::retries::{ONE_WAY_RETRY_WINDOW, RETRY_WINDOW};
+use crate::udp::table::FlowId;
+use crate::upstream::{DialError, FlowBackend};
 
-/// The first datagrams of a flow, and the backends that have refused them.
-pub(super) struct Retry {
-    pub(super) packets: Vec<Packet>,
-    pub(super) tried: Vec<BackendSocket>,
-    pub(super) sent_at: Instant,
-}
-
-impl Retry {
-    /// Copies `packets`. Returns `None` if they are too large.
-    pub(super) fn new(packets: &[Packet], tried: Vec<BackendSocket>, now: Instant) -> Option<Self> {
-        let mut retry = Retry { packets: Vec::with_capacity(packets.len()), tried, sent_at: now };
-        packets.iter().all(|packet| retry.keep(packet)).then_some(retry)
+impl Engine {
+    /// Copies a further datagram of a new flow, and returns whether it did.
+    pub(super) fn keep_copy(&mut self, id: FlowId, packet: &Packet) -> bool {
+        if !self.refused.contains_key(&id) {
+            let backend = self.flows[id].lease.as_ref().map(FlowBackend::of_lease);
+            self.retries.confirm(id, ONE_WAY_RETRY_WINDOW, backend.as_ref(), self.now);
+        }
+        self.retries.keep(id, packet.size(), || packet.clone())
     }
 
-    /// Copies a further datagram if there is room, and returns whether there was.
-    pub(super) fn keep(&mut self, packet: &Packet) -> bool {
-        let bytes = self.packets.iter().map(Packet::size).sum::<usize>() + packet.size();
-        let has_room = self.packets.len() < MAX_DATAGRAMS && bytes <= MAX_BYTES;
-        if has_room {
-            self.packets.push(packet.clone());
+    /// Leaves a backend that ICMP has reported as unreachable.
+    pub(super) fn handle_unreachable(&mut self, id: FlowId) {
+        let flow = &self.flows[id];
+        if let Some(lease) = flow.health_lease() {
+            let is_new = self.now < flow.selected_at.get() + RETRY_WINDOW;
+            let sent_at = if is_new { flow.selected_at.get() } else { self.now };
+            FlowBackend::of_lease(lease).record_refusal(sent_at, self.now);
         }
-        has_room
+        let error = self.report_unreachable(id, io::Error::from_raw_os_error(libc::ECONNREFUSED));
+        if self.retries.get_mut(id).is_some() {
+            self.schedule_retry(id, error);
+        } else {
+            self.count_drop(&self.flows[id].rule, DropReason::ConnectFailed);
+            self.leave_backends(&[id]);
+        }
+    }
+
+    /// Retries the flows that their backend has refused without an ICMP error, and discards the old
+    /// copies. Hosts send errors for only a few datagrams of a burst.
+    pub(super) fn maintain_retries(&mut self) {
+        let refused = Vec::from_iter(self.retries.iter().filter_map(|(id, retry)| {
+            let lease = self.flows[id].health_lease()?;
+            FlowBackend::of_lease(lease)
+                .has_silently_refused(retry.started_at, self.now)
+                .then(|| (id, [&retry.tried[..], &[lease.address()]].concat()))
+        }));
+        for (id, tried) in refused {
+            let (rule, client) = (Arc::clone(&self.flows[id].rule), self.flows[id].key.client.ip());
+            let excluded = [self.backends_of(&rule).unreachable_for(client), &tried].concat();
+            // The refusal is not certain, so a flow stays unless another backend can take it.
+            if rule.pool.allows_attempt_after(tried.len())
+                && rule.pool.has_working_backend(&excluded, self.now)
+            {
+                self.schedule_retry(id, None);
+            }
+        }
+        self.retries.expire(self.now, |_| {});
+    }
+
+    /// Sends the kept datagrams of a refused flow to its next backend.
+    pub(super) fn retry_udp(&mut self, id: FlowId) {
+        let Some(error) = self.refused.remove(&id) else { return };
+        let Some(retry) = self.retries.take(id) else { return };
+        self.route(id, &retry.datagrams, retry.tried, error);
+    }
+
+    /// Deletes the entry of a flow with copies. The flow tries the next backend in the next turn,
+    /// which first reads the remaining errors and datagrams of this entry.
+    fn schedule_retry(&mut self, id: FlowId, error: Option<DialError>) {
+        let Some(retry) = self.retries.get_mut(id) else { return };
+        let flow = &mut self.flows[id];
+        retry.tried.extend(flow.lease.take().map(|lease| lease.address()));
+        // The datagrams must not expire before the next turn.
+        retry.started_at = self.now;
+        // The datagrams count with their next entry.
+        self.edge.apply(Operation::Remove, &[flow.key()]);
+        flow.has_entry = false;
+        self.refused.insert(id, error);
     }
 }

@@ -11,7 +11,6 @@ use std::time::Instant;
 use tidegate_base::common::BackendSocket;
 use tidegate_netfilter::{Event, FlowState, Packet};
 
-use super::retry::{MAX_RETRIES, RETRY_WINDOW, Retry};
 use super::{Engine, state_of};
 use crate::kernel::edge::{Disposal, Entry, Operation};
 use crate::kernel::flow::Flow;
@@ -22,6 +21,7 @@ use crate::outcome::{Outcome, Reason, Side};
 use crate::rule::Rule;
 use crate::stats::udp::DropReason;
 use crate::udp::flow_admission::FlowAdmission;
+use crate::udp::retries::RETRY_WINDOW;
 use crate::udp::table::FlowId;
 use crate::upstream::{DialError, FlowBackend};
 
@@ -35,7 +35,7 @@ impl Engine {
             self.count_drop(&flow.rule, reason);
             return self.report_end(flow, outcome, None);
         }
-        flow.is_counted = true;
+        (flow.is_counted, flow.is_dns) = (true, packet.is_dns_query());
         flow.rule.stats.shard(self.worker.index).record_open();
         let id = self.insert(flow);
         self.route(id, slice::from_ref(packet), Vec::new(), None);
@@ -50,29 +50,32 @@ impl Engine {
         if self.flows[id].has_entry && self.now >= self.flows[id].selected_at.get() + RETRY_WINDOW {
             self.poll_flows(&[id]);
         }
-        let Some(flow) = self.flows.get(id) else { return false };
-        let is_kept = self.retries.get_mut(&id).is_some_and(|retry| retry.keep(packet));
-        if flow.has_entry {
+        if self.flows.get(id).is_none() {
+            return false;
+        }
+        let (is_kept, packets) = (self.keep_copy(id, packet), slice::from_ref(packet));
+        if self.flows[id].has_entry {
             self.edge.dispose(packet, Disposal::Resend);
-        } else if !self.refused.contains_key(&id) {
-            self.route(id, slice::from_ref(packet), Vec::new(), None);
-        } else if !is_kept {
-            self.count_drop(&flow.rule, DropReason::ConnectFailed);
+        } else if self.refused.contains_key(&id) {
+            if !is_kept {
+                self.count_drop(&self.flows[id].rule, DropReason::ConnectFailed);
+            }
+        } else {
+            // The flow of a finished DNS exchange still has its backend.
+            let has_backend = self.flows[id].lease.is_some();
+            if !has_backend || self.enter_backend(id, packets, &[]).is_err() {
+                self.flows[id].lease = None;
+                self.route(id, packets, Vec::new(), None);
+            }
         }
         true
-    }
-
-    /// Sends the kept datagrams of a refused flow to its next backend.
-    pub(super) fn retry_udp(&mut self, id: FlowId) {
-        let Some(error) = self.refused.remove(&id) else { return };
-        let Some(Retry { packets, tried, .. }) = self.retries.remove(&id) else { return };
-        self.route(id, &packets, tried, error);
     }
 
     pub(super) fn handle_udp_event(&mut self, id: FlowId, event: &Event) {
         match event {
             Event::Established(entry) => {
-                self.retries.remove(&id);
+                self.retries.take(id);
+                self.watch_dns_exchange(id);
                 self.report_delivery(id, entry, true);
             }
             Event::Ended(entry) => {
@@ -123,11 +126,6 @@ impl Engine {
         self.fail_udp(id, &error, 1);
     }
 
-    pub(super) fn expire_retries(&mut self) {
-        let now = self.now;
-        self.retries.retain(|_, retry| now < retry.sent_at + RETRY_WINDOW);
-    }
-
     /// Whether UDP flows keep their rule for now, because the published rules may be rolled back.
     pub(super) fn is_on_probation(&self) -> bool {
         self.worker.is_on_probation.load(SeqCst)
@@ -150,7 +148,7 @@ impl Engine {
         }
         let backends = self.backends_of(&rule);
         let flow = &mut self.flows[id];
-        if !flow.has_entry {
+        if !flow.has_entry && flow.lease.is_none() {
             return None;
         }
         let found = flow.backend().and_then(|backend| backends.find(&rule, backend));
@@ -172,12 +170,19 @@ impl Engine {
             if let Some(entry) = entries.get(key) {
                 self.count_traffic(id, &Entry { state: FlowState::Closed, ..*entry });
             }
-            self.withdraw_copy(id);
-            let flow = &mut self.flows[id];
-            flow.up.end_entry();
-            flow.down.end_entry();
-            (flow.lease, flow.has_entry) = (None, false);
+            self.forget_entry(id);
+            self.flows[id].lease = None;
         }
+    }
+
+    /// Records that the entry of a flow is gone, so that its next datagram is queued again.
+    pub(super) fn forget_entry(&mut self, id: FlowId) {
+        self.withdraw_copy(id);
+        self.retries.take(id);
+        let flow = &mut self.flows[id];
+        flow.up.end_entry();
+        flow.down.end_entry();
+        flow.has_entry = false;
     }
 
     /// Applies the checks and limits of a proxied flow.
@@ -221,18 +226,16 @@ impl Engine {
 
     /// Selects a backend that is not in `tried`, and sends `packets` to it. Without one, the flow ends
     /// with `last_error`.
-    fn route(
+    pub(super) fn route(
         &mut self,
         id: FlowId,
         packets: &[Packet],
         mut tried: Vec<BackendSocket>,
         mut last_error: Option<DialError>,
     ) {
-        let [first, further @ ..] = packets else { return };
         let (rule, client) = (Arc::clone(&self.flows[id].rule), self.flows[id].client());
         let backends = self.backends_of(&rule);
-        let plan = rule.pool.plan();
-        while tried.len() < plan.failover.max_refusals(plan.connect_attempts) as usize {
+        while rule.pool.allows_attempt_after(tried.len()) {
             let excluded = [backends.unreachable_for(client.ip()), &tried].concat();
             let mut selected = rule.pool.select_for_flow(client, &excluded, true, self.now);
             if matches!(selected, Err(DialError::Full))
@@ -252,20 +255,9 @@ impl Engine {
                 destination.set_port(flow.key.listener.port());
             }
             (flow.backend, flow.lease) = (Some(destination.into()), lease);
-            (flow.selected_at, flow.active_at) = (self.now.into(), self.now.into());
             flow.attempts = flow.attempts.saturating_add(1);
-            match self.new_entry(id) {
-                Ok(entry) => {
-                    self.edge.dispose(first, Disposal::Admit(entry));
-                    further.iter().for_each(|packet| self.edge.dispose(packet, Disposal::Resend));
-                    self.flows[id].has_entry = true;
-                    if self.retries.len() < MAX_RETRIES
-                        && let Some(retry) = Retry::new(packets, tried, self.now)
-                    {
-                        self.retries.insert(id, retry);
-                    }
-                    return;
-                }
+            match self.enter_backend(id, packets, &tried) {
+                Ok(()) => return,
                 Err(error) => {
                     last_error = self.report_unreachable(id, error);
                     self.flows[id].lease = None;
@@ -276,26 +268,27 @@ impl Engine {
         self.fail_udp(id, &last_error.unwrap_or(DialError::NoBackend), packets.len());
     }
 
-    /// Leaves a backend that ICMP has reported as unreachable. A new flow tries the next backend in the
-    /// next turn, which first reads the remaining errors from this backend.
-    fn handle_unreachable(&mut self, id: FlowId) {
-        let error = self.report_unreachable(id, io::Error::from_raw_os_error(libc::ECONNREFUSED));
-        let Some(retry) = self.retries.get_mut(&id) else {
-            self.count_drop(&self.flows[id].rule, DropReason::ConnectFailed);
-            return self.leave_backends(&[id]);
-        };
+    /// Creates the entry for the flow's backend, and sends `packets` to that backend.
+    fn enter_backend(
+        &mut self,
+        id: FlowId,
+        packets: &[Packet],
+        tried: &[BackendSocket],
+    ) -> io::Result<()> {
+        let mut disposal = Disposal::Admit(self.new_entry(id)?);
+        self.retries.start(id, tried, self.now);
+        for packet in packets {
+            self.edge.dispose(packet, std::mem::replace(&mut disposal, Disposal::Resend));
+            self.retries.keep(id, packet.size(), || packet.clone());
+        }
         let flow = &mut self.flows[id];
-        retry.tried.extend(flow.lease.take().map(|lease| lease.address()));
-        // The datagrams must not expire before the next turn.
-        retry.sent_at = self.now;
-        // The datagrams count with their next entry.
-        self.edge.apply(Operation::Remove, &[flow.key()]);
-        flow.has_entry = false;
-        self.refused.insert(id, error);
+        (flow.selected_at, flow.active_at) = (self.now.into(), self.now.into());
+        flow.has_entry = true;
+        Ok(())
     }
 
     /// Counts `error` against the flow's backend, unless the flow uses another port.
-    fn report_unreachable(&self, id: FlowId, error: io::Error) -> Option<DialError> {
+    pub(super) fn report_unreachable(&self, id: FlowId, error: io::Error) -> Option<DialError> {
         let flow = &self.flows[id];
         let backend = FlowBackend::of_lease(flow.lease.as_ref()?);
         Some(match flow.health_lease() {
@@ -348,7 +341,7 @@ impl Engine {
         self.set_unverified(id, is_unverified);
     }
 
-    fn count_drop(&self, rule: &Rule, reason: DropReason) {
+    pub(super) fn count_drop(&self, rule: &Rule, reason: DropReason) {
         rule.stats.udp().shard(self.worker.index).dropped[reason as usize].fetch_add(1, Relaxed);
     }
 }

@@ -8,11 +8,12 @@ use std::time::{Duration, Instant};
 
 use tidegate_base::common::{BackendSocket, time};
 use tidegate_base::health::failover::RequestResult;
-use tidegate_netfilter::{Ending, FlowState, NewFlow};
+use tidegate_netfilter::{Ending, FlowCopy, FlowState, NewFlow};
 
 use super::{Engine, OPEN};
 use crate::kernel::edge::{Entry, Operation};
 use crate::kernel::flow::Flow;
+use crate::kernel::keepalive::Watch;
 use crate::outcome::{Outcome, Reason, Side};
 use crate::plan::NatObstacle;
 use crate::session_record::from_micros;
@@ -25,7 +26,7 @@ const POLL_TIME_PER_FLOW: Duration = Duration::from_micros(200);
 const MIN_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of flows in one poll, during which no packet is read.
-const MAX_POLLED_FLOWS: usize = 1024;
+pub(super) const MAX_POLLED_FLOWS: usize = 1024;
 /// An entry that expires sooner gets [`EXTENDED_TIMEOUT`], so that only `idle_timeout` ends a flow.
 const MIN_TIMEOUT: Duration = Duration::from_secs(25);
 pub(super) const EXTENDED_TIMEOUT: Duration = Duration::from_secs(60);
@@ -40,8 +41,8 @@ impl Engine {
     /// Cuts the flows of the clients that were banned, and of the backends that were cut.
     pub(in crate::kernel) fn check_cuts(&mut self, now: Instant) {
         self.set_time(now);
-        let cuts =
-            Vec::from_iter(self.all_ids().filter_map(|id| Some((id, self.cut_outcome(id)?))));
+        let carried = self.all_ids().filter(|id| !self.is_handed_over(&self.flows[*id]));
+        let cuts = Vec::from_iter(carried.filter_map(|id| Some((id, self.cut_outcome(id)?))));
         self.cut(&cuts);
         self.flush();
     }
@@ -63,7 +64,8 @@ impl Engine {
         if self.poll_flows(&due) {
             self.expire(&due);
         }
-        self.expire_retries();
+        self.poll_dns_flows();
+        self.maintain_retries();
         if self.now >= self.revalidated_at + REVALIDATION_INTERVAL && !self.is_on_probation() {
             self.revalidate();
         }
@@ -77,7 +79,7 @@ impl Engine {
         );
         let keys = Vec::from_iter(polled.iter().map(|(_, key)| *key));
         let Some(entries) = self.edge.apply(Operation::Get, &keys) else { return false };
-        let mut expiring = Vec::new();
+        let (mut expiring, mut spent) = (Vec::new(), Vec::new());
         for (id, key) in polled {
             // An entry with another backend is not this flow's, for example that of a proxied client.
             let entry =
@@ -88,7 +90,11 @@ impl Engine {
             {
                 expiring.push(key);
             }
+            if entry.is_some_and(|entry| self.is_spent_dns_entry(id, entry)) {
+                spent.push((id, key));
+            }
         }
+        self.shorten_dns_entries(&spent);
         if !expiring.is_empty() {
             let result = self.edge.kernel.set_timeout(&expiring, EXTENDED_TIMEOUT);
             self.edge.check("cannot extend the timeout of flows", result);
@@ -102,14 +108,30 @@ impl Engine {
         if self.flows.get(id).is_none_or(|flow| flow.opening.is_some()) {
             return;
         }
-        let Some(entry) = entry else {
-            return self.finish(id, Outcome::new(Reason::FlowLost, Side::Proxy));
-        };
-        self.count_traffic(id, entry);
-        if entry.state == FlowState::Closed {
-            self.report_early_close(id, entry);
-            self.finish(id, outcome_of(entry.ending));
+        if let Some(entry) = entry {
+            self.count_traffic(id, entry);
         }
+        if entry.is_none_or(|entry| entry.state == FlowState::Closed)
+            && self.flows[id].has_finished_dns_exchange()
+        {
+            return self.forget_entry(id);
+        }
+        if entry.is_some_and(|entry| entry.state != FlowState::Closed) {
+            return;
+        }
+        if let Some(entry) = entry {
+            self.report_early_close(id, entry);
+        }
+        let ending = entry.and_then(|entry| entry.ending);
+        // The ends have not noticed the loss of an entry, and ignore a reset that a challenge drew.
+        let is_challenged = self.liveness.get(id).is_some_and(Watch::is_challenging);
+        if ending.is_none_or(|ending| ending.is_reset && is_challenged)
+            && !self.is_handed_over(&self.flows[id])
+            && let Some(connection) = self.flows[id].connection()
+        {
+            self.start_closing(id, connection);
+        }
+        self.finish(id, outcome_of(ending));
     }
 
     /// Adds the new traffic in `entry` to the flow, its rule and its backend's health.
@@ -118,7 +140,10 @@ impl Engine {
         let up = flow.up.update(entry.from_client, flow.headers);
         let down = flow.down.update(entry.from_backend, flow.headers);
         let was_active_at = flow.active_at.get();
-        if up.packets + down.packets > 0 {
+        let is_open = entry.state != FlowState::Closed && flow.opening.is_none();
+        let is_active = self.count_activity(id, [up.packets, down.packets], is_open);
+        let flow = &mut self.flows[id];
+        if is_active {
             flow.active_at = self.now.into();
         }
         flow.rule.stats.shard(self.worker.index).record_bytes(up.bytes, down.bytes);
@@ -183,7 +208,10 @@ impl Engine {
 
     /// Resets both ends of each flow, and ends it with its outcome.
     pub(super) fn cut(&mut self, cuts: &[(FlowId, Outcome)]) {
-        self.end_flows(cuts, Operation::Cut);
+        if !cuts.is_empty() {
+            self.end_flows(cuts, Operation::Cut);
+            self.send_challenges();
+        }
     }
 
     /// Applies `operation` to the entry of each flow, and ends the flow with its outcome.
@@ -195,11 +223,15 @@ impl Engine {
             // If that fails, the flows still exist, and must continue to count.
             let Some(entries) = self.edge.apply(operation, &keys) else { continue };
             for &(id, outcome) in chunk {
-                if let Some(entry) = entries.get(&self.flows[id].key()) {
+                let entry = entries.get(&self.flows[id].key());
+                if let Some(entry) = entry {
                     self.count_traffic(id, &Entry { state: FlowState::Closed, ..*entry });
                 }
                 if operation == Operation::Cut {
                     self.reject_syn(id);
+                    if let Some(connection) = connection_to_reset(&self.flows[id], entry) {
+                        self.start_closing(id, connection);
+                    }
                 }
                 self.finish(id, outcome);
             }
@@ -211,13 +243,14 @@ impl Engine {
     fn must_keep_entry(&self, flow: &Flow) -> bool {
         let max_idle = flow.rule.plan.idle_timeout.max(ESTABLISHED_TIMEOUT);
         !flow.lacks_counters()
+            && !flow.has_finished_dns_exchange()
             && self.now.saturating_duration_since(flow.active_at.get()) < max_idle
     }
 
-    /// Ends those of the freshly polled `ids` that are idle, or whose address has moved away. It also
-    /// repeats the cuts that the kernel did not accept.
+    /// Ends those of the freshly polled `ids` that are idle or dead, or whose address has moved away.
+    /// It also repeats the cuts that the kernel did not accept.
     fn expire(&mut self, ids: &[FlowId]) {
-        let (mut cuts, mut moved) = (Vec::new(), Vec::new());
+        let (mut cuts, mut moved, mut remaining) = (Vec::new(), Vec::new(), Vec::new());
         for &id in ids {
             let Some(flow) = self.flows.get(id) else { continue };
             let timeout = flow.rule.plan.idle_timeout;
@@ -230,16 +263,21 @@ impl Engine {
                 Some(absence)
                     if absence >= MAX_ABSENCE && !self.journals.contains_key(&address) =>
                 {
-                    moved.push((id, Outcome::new(Reason::Moved, Side::Proxy)))
+                    moved.push(id);
                 }
                 // The flow may be active on another node, where a reset would end it.
                 Some(_) => {}
+                None if self.is_handed_over(flow) => {}
                 None if is_idle => cuts.push((id, Outcome::new(Reason::IdleTimeout, Side::Proxy))),
-                None => cuts.extend(self.cut_outcome(id).map(|outcome| (id, outcome))),
+                None => match self.cut_outcome(id) {
+                    Some(outcome) => cuts.push((id, outcome)),
+                    None => remaining.push(id),
+                },
             }
         }
         self.cut(&cuts);
-        self.end_flows(&moved, Operation::Remove);
+        self.end_moved_flows(&moved);
+        self.probe_silent_ends(&remaining);
     }
 
     /// Makes UDP flows follow their current rule, and finds the backends of adopted TCP flows that
@@ -296,7 +334,14 @@ pub(super) fn start_tag(age: Duration) -> u32 {
     (time::unix_ms() / 1000).saturating_sub(age.as_secs()) as u32
 }
 
-/// The outcome of a flow whose entry is closed.
+/// The connection whose ends need resets when `flow` is cut. `entry` is its state before the cut.
+fn connection_to_reset(flow: &Flow, entry: Option<&Entry>) -> Option<FlowCopy> {
+    let Some(entry) = entry else { return flow.connection() };
+    let has_ends = !matches!(entry.state, FlowState::Unanswered | FlowState::Closed);
+    (has_ends && !flow.is_udp()).then(|| entry.into())
+}
+
+/// The outcome of a flow whose entry is closed or gone.
 fn outcome_of(ending: Option<Ending>) -> Outcome {
     let Some(Ending { by_backend, is_reset }) = ending else {
         return Outcome::new(Reason::FlowLost, Side::Proxy);

@@ -1,7 +1,7 @@
 //! A model of conntrack and of the packet queue.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use tidegate_netfilter::parsers::{Queued, classify};
 use tidegate_netfilter::{
-    Batch, Counters, CreateError, Ending, Event, FlowCopy, FlowKey, FlowState, Packet, Protocol,
+    Batch, Capture, Content, Counters, CreateError, End, Ending, Event, FlowCopy, FlowKey,
+    FlowState, Numbers, Packet, Protocol, Segment, Signal,
 };
 
 use crate::kernel::edge::{ConnectCheck, Disposal, Entry, Kernel, Operation};
@@ -29,7 +30,17 @@ pub(super) struct Model {
     pub(super) accepts_node: bool,
     /// The events that arrive while the engine handles its next batch.
     pub(super) events_after_next_read: Vec<Event>,
+    /// Whether the clients and the backends are unreachable.
+    pub(super) is_dead: [bool; 2],
+    /// Whether the firewalls of the clients and of the backends drop challenges.
+    pub(super) drops_challenges: [bool; 2],
+    /// All signals that the node has sent.
+    pub(super) signals: Vec<(End, Signal)>,
+    /// The events that the next import causes.
+    pub(super) events_during_import: Vec<Event>,
+    segments: Vec<Segment>,
     queue: Vec<Packet>,
+    copies: Vec<Packet>,
     events: Vec<Event>,
     buffered: Vec<(Packet, Disposal)>,
 }
@@ -40,8 +51,25 @@ impl Model {
         // A SYN replaces the entry of a closed connection.
         self.entries.retain(|other, entry| *other != key || entry.state != FlowState::Closed);
         match self.entries.get_mut(&key) {
-            Some(entry) => count(&mut entry.from_client, key, 10),
+            Some(entry) => {
+                count(&mut entry.from_client, key, 10);
+                if key.protocol == Protocol::Udp && entry.state == FlowState::Unanswered {
+                    self.copies.push(packet(key));
+                }
+            }
             None => self.queue.push(packet(key)),
+        }
+    }
+
+    /// The client sends a DNS query for which there is no entry.
+    pub(super) fn send_query(&mut self, key: FlowKey) {
+        self.queue.push(packet_with_payload(key, b"id\x01\0\0\x01\0\0\0\0\0\0\0\0\x02\0\x01"));
+    }
+
+    /// The node sends a queued packet again.
+    fn resend(&mut self, key: FlowKey) {
+        if let Some(entry) = self.entries.get_mut(&key) {
+            count(&mut entry.from_client, key, 10);
         }
     }
 
@@ -83,6 +111,14 @@ impl Model {
         for (counters, bytes) in [(&mut entry.from_client, up), (&mut entry.from_backend, down)] {
             *counters =
                 Counters { packets: counters.packets + 1, bytes: counters.bytes + 40 + bytes };
+        }
+    }
+
+    /// Counts a segment without payload.
+    pub(super) fn count_segment(&mut self, key: FlowKey, sender: End) {
+        if let Some(entry) = self.entries.get_mut(&key) {
+            let is_client = sender == End::Client;
+            count(if is_client { &mut entry.from_client } else { &mut entry.from_backend }, key, 0);
         }
     }
 
@@ -167,6 +203,8 @@ impl Kernel for Rc<RefCell<Model>> {
     fn receive(&mut self, batch: &mut Batch) -> io::Result<()> {
         let mut model = self.borrow_mut();
         batch.packets = std::mem::take(&mut model.queue);
+        batch.copies = std::mem::take(&mut model.copies);
+        batch.segments = std::mem::take(&mut model.segments);
         batch.events = std::mem::take(&mut model.events);
         model.events = std::mem::take(&mut model.events_after_next_read);
         Ok(())
@@ -188,10 +226,9 @@ impl Kernel for Rc<RefCell<Model>> {
                         FlowCopy { key, backend: flow.backend, source, tag: flow.tag },
                         FlowState::Unanswered,
                     );
-                    model.send_first(key);
+                    model.resend(key);
                 }
-                Disposal::Resend if model.entries.contains_key(&key) => model.send_first(key),
-                Disposal::Resend => {}
+                Disposal::Resend => model.resend(key),
                 Disposal::Pass => model.passed.push(key),
                 Disposal::Reject => model.resets.push(key),
             }
@@ -232,7 +269,33 @@ impl Kernel for Rc<RefCell<Model>> {
         _: Duration,
     ) -> io::Result<Vec<(FlowKey, CreateError)>> {
         flows.iter().for_each(|copy| self.borrow_mut().create(*copy, FlowState::Established));
+        let model = &mut *self.borrow_mut();
+        model.events.append(&mut model.events_during_import);
         Ok(Vec::new())
+    }
+
+    fn capture(&mut self, captures: &[Capture]) -> io::Result<HashSet<FlowKey>> {
+        let has_entry =
+            |it: &&Capture| it.is_cut || self.borrow().entries.contains_key(&it.flow.key);
+        Ok(captures.iter().filter(has_entry).map(|capture| capture.flow.key).collect())
+    }
+
+    fn signal(&mut self, &FlowCopy { key, .. }: &FlowCopy, receiver: End, signal: Signal) {
+        let (model, index) = (&mut *self.borrow_mut(), receiver as usize);
+        model.signals.push((receiver, signal));
+        let responds = match signal {
+            Signal::Challenge => !model.drops_challenges[index],
+            Signal::Keepalive(numbers) => {
+                model.count_segment(key, receiver.other());
+                numbers == numbers_of(receiver)
+            }
+            Signal::Reset(_) => false,
+        };
+        if responds && !model.is_dead[index] {
+            model.count_segment(key, receiver);
+            let content = Content::Numbers(numbers_of(receiver));
+            model.segments.push(Segment { key, sender: receiver, content });
+        }
     }
 
     fn dump(&mut self, each: &mut dyn FnMut(Entry)) -> io::Result<()> {
@@ -254,6 +317,12 @@ impl Kernel for Rc<RefCell<Model>> {
     }
 }
 
+/// The numbers of this end of every connection.
+pub(super) fn numbers_of(end: End) -> Numbers {
+    let client = Numbers { sequence: 7, acknowledgment: 900, ..Numbers::default() };
+    if end == End::Client { client } else { client.mirrored() }
+}
+
 /// Counts a packet. Only a datagram has the `payload`.
 fn count(counters: &mut Counters, key: FlowKey, payload: u64) {
     counters.packets += 1;
@@ -262,12 +331,18 @@ fn count(counters: &mut Counters, key: FlowKey, payload: u64) {
 
 /// An IPv4 SYN without options, or a datagram.
 fn packet(key: FlowKey) -> Packet {
+    packet_with_payload(key, &[7; 10])
+}
+
+/// Only a datagram has the `payload`.
+fn packet_with_payload(key: FlowKey, payload: &[u8]) -> Packet {
     let (SocketAddr::V4(client), SocketAddr::V4(listener)) = (key.client, key.listener) else {
         panic!("the model has only IPv4");
     };
+    let datagram = [&[0, 8 + payload.len() as u8, 0, 0], payload].concat();
     let (protocol, rest): (u8, &[u8]) = match key.protocol {
         Protocol::Tcp => (6, &[0, 0, 0, 1, 0, 0, 0, 0, 0x50, 2, 0xff, 0xff, 0, 0, 0, 0]),
-        Protocol::Udp => (17, &[0, 18, 0, 0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10]),
+        Protocol::Udp => (17, &datagram),
     };
     let mut bytes = vec![0x45, 0, 0, 24 + rest.len() as u8, 0, 0, 0, 0, 64, protocol, 0, 0];
     bytes.extend([client.ip().octets(), listener.ip().octets()].concat());

@@ -64,7 +64,7 @@ fn next_backend_is_not_blamed_for_an_error_that_arrives_during_the_turn() {
 #[test]
 fn all_queued_datagrams_go_to_the_next_backend() {
     // The last two cases exceed the number of datagrams that are kept.
-    for (before, after, expected) in [(2, 0, 2), (1, 1, 2), (20, 0, 8), (8, 1, 8)] {
+    for (before, after, expected) in [(2, 0, 2), (1, 1, 2), (70, 0, 64), (64, 1, 64)] {
         let mut bench = Bench::new(udp_rule());
         (0..before).for_each(|_| bench.kernel().send_first(udp(1, 1)));
         bench.turn();
@@ -74,6 +74,63 @@ fn all_queued_datagrams_go_to_the_next_backend() {
         let entry = bench.kernel().entries[&udp(1, 1)];
         assert_eq!((entry.backend, entry.from_client.packets), (backend(1), expected));
     }
+}
+
+#[test]
+fn forwarded_datagrams_go_to_the_next_backend_unless_they_were_probably_delivered() {
+    for (pause, expected) in [(Duration::ZERO, Some(3)), (SECOND / 2, None)] {
+        let mut bench = Bench::new(udp_rule());
+        bench.send(udp(1, 1));
+        bench.wait(pause);
+        bench.send(udp(1, 1));
+        bench.kernel().send_first(udp(1, 1));
+        bench.kernel().refuse(udp(1, 1));
+        bench.turn();
+        let resent = bench.kernel().entries.get(&udp(1, 1)).map(|entry| entry.from_client.packets);
+        assert_eq!(resent, expected);
+    }
+}
+
+#[test]
+fn one_icmp_error_retries_the_flows_of_its_burst_but_no_earlier_flow() {
+    let mut spec = udp_rule();
+    spec.pool.backends[1].backup = true;
+    let mut bench = Bench::new(spec);
+    bench.send(udp(1, 1));
+    bench.wait(SECOND / 5);
+    (2..6).for_each(|port| assert_eq!(bench.send(udp(1, port)), Some(backend(0))));
+    bench.kernel().refuse(udp(1, 2));
+    bench.wait(SECOND / 5);
+    let backends = [1, 2, 3, 4, 5].map(|port| bench.backend_of(udp(1, port)));
+    assert_eq!(backends, [0, 1, 1, 1, 1].map(|index| Some(backend(index))));
+    assert_eq!((bench.connect_failures(), bench.rule.dropped_datagrams()), (1, 0));
+}
+
+#[test]
+fn finished_dns_exchange_frees_its_entry_and_keeps_its_backend() {
+    let mut bench = Bench::new(with_rate_limit(udp_rule(), 3));
+    let [answered, waiting, other] = [1, 2, 3].map(|port| udp(1, port));
+    for key in [answered, waiting, waiting] {
+        bench.kernel().send_query(key);
+    }
+    bench.send(other);
+    let first = bench.backend_of(answered);
+    for key in [answered, waiting, other] {
+        bench.kernel().answer(key);
+    }
+    bench.wait(2 * SECOND);
+    let timeouts = [answered, waiting, other].map(|key| bench.kernel().entries[&key].expires_in);
+    assert_eq!(timeouts, [2 * SECOND, 60 * SECOND, 60 * SECOND]);
+
+    bench.kernel().delete(answered);
+    bench.kernel().send_query(answered);
+    bench.turn();
+    assert_eq!((bench.backend_of(answered), bench.reasons()), (first, Vec::new()));
+    bench.kernel().answer(answered);
+    bench.kernel().delete(answered);
+    bench.wait(25 * SECOND);
+    assert_eq!(bench.reasons(), ["idle_timeout"; 3]);
+    bench.assert_nothing_is_held();
 }
 
 #[test]
