@@ -2,7 +2,7 @@
 
 use std::fs::{DirBuilder, File};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
 use redb::backends::FileBackend;
@@ -13,6 +13,7 @@ use redb::{
 use serde_json::value::RawValue;
 
 use crate::entry::{Entry, Heads};
+use crate::file_view::FileView;
 
 /// The records of each entry, by origin and number.
 const ENTRIES: TableDefinition<(u64, u64), &str> = TableDefinition::new("entries");
@@ -37,11 +38,13 @@ pub enum DiskError {
 pub(crate) struct Database {
     database: redb::Database,
     inode: u64,
+    /// Set if the database was opened without writing to the file.
+    view: Option<FileView>,
 }
 
 impl Database {
-    /// Opens or creates the file. `verify` also checks the checksums of all pages.
-    pub(crate) fn open(path: &Path, verify: bool) -> Result<Self, DiskError> {
+    /// Opens or creates the file for reading and writing.
+    pub(crate) fn open(path: &Path) -> Result<Self, DiskError> {
         let directory = path.parent().unwrap_or(path);
         DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
         let mut options = File::options();
@@ -49,13 +52,37 @@ impl Database {
             options.read(true).write(true).create(true).truncate(false).mode(0o600).open(path)?;
         // A commit is durable only if the file's name is.
         File::open(directory)?.sync_all()?;
-        let inode = file.metadata()?.ino();
-        let database = Builder::new()
+        let metadata = file.metadata()?;
+        let result = Builder::new()
             .set_concurrency_mode(ConcurrencyMode::MultiWriter)
             .set_cache_size(CACHE_BYTES)
+            .create_with_backend(FileBackend::new(file.try_clone()?));
+        if result.is_err() && metadata.len() == 0 {
+            undo_creation(&file)?;
+        }
+        Ok(Database { database: result?, inode: metadata.ino(), view: None })
+    }
+
+    /// Opens the file for reading, which also works on a full disk. `verify` also checks the
+    /// checksums of all pages.
+    pub(crate) fn open_view(path: &Path, verify: bool) -> Result<Self, DiskError> {
+        let file = File::open(path)?;
+        let inode = file.metadata()?.ino();
+        let view = FileView::new(file)?;
+        let database = Builder::new()
+            .set_cache_size(CACHE_BYTES)
             .set_check_integrity_on_open(verify)
-            .create_with_backend(FileBackend::new(file))?;
-        Ok(Database { database, inode })
+            .create_with_backend(view.clone())?;
+        Ok(Database { database, inode, view: Some(view) })
+    }
+
+    pub(crate) fn is_writable(&self) -> bool {
+        self.view.is_none()
+    }
+
+    /// Whether the file must be opened again to read the changes of another process.
+    pub(crate) fn is_outdated(&self) -> bool {
+        self.view.as_ref().is_some_and(FileView::is_outdated)
     }
 
     /// Whether the open file has been neither deleted nor replaced.
@@ -107,6 +134,14 @@ impl Database {
         drop((heads, table));
         Ok(transaction.commit()?)
     }
+}
+
+/// Empties a new file in which redb has failed to write its magic number. The file would otherwise
+/// count as damaged, even when the disk has room again.
+fn undo_creation(file: &File) -> io::Result<()> {
+    let mut magic_number = [0; 4];
+    file.read_at(&mut magic_number, 0)?;
+    if magic_number == [0; 4] { file.set_len(0) } else { Ok(()) }
 }
 
 impl<E: Into<redb::Error>> From<E> for DiskError {

@@ -16,6 +16,7 @@ mod command;
 mod confirmation;
 mod database;
 mod entry;
+mod file_view;
 mod key_store;
 mod log;
 mod log_file;

@@ -11,6 +11,7 @@ pub const FILE_NAME: &str = "credentials.redb";
 
 pub(crate) struct LogFile {
     path: PathBuf,
+    /// A failed operation closes the database, because redb must then open it again.
     database: Option<Database>,
 }
 
@@ -19,29 +20,41 @@ impl LogFile {
         LogFile { path: state_dir.join(FILE_NAME), database: None }
     }
 
-    /// Checks the checksums of the file, if it exists.
+    /// Checks the checksums of the file, if it exists. This writes nothing, and neither do the reads
+    /// that follow it.
     pub(crate) fn verify(&mut self) -> Result<(), DiskError> {
-        if self.path.exists() {
-            self.database = Some(Database::open(&self.path, true)?);
+        if self.is_created() {
+            self.database = Some(Database::open_view(&self.path, true)?);
         }
         Ok(())
     }
 
     /// Returns the next batch of the entries that follow `after`.
     pub(crate) fn batch_after(&mut self, after: &Heads) -> Result<Vec<Entry>, DiskError> {
-        if self.database.is_none() && !self.path.exists() {
-            return Ok(Vec::new());
-        }
-        self.with_database(|database| database.read(after, BATCH_BYTES))
+        let database = match self.database.take() {
+            Some(database) if !database.is_outdated() => database,
+            _ if !self.is_created() => return Ok(Vec::new()),
+            _ => self.open_for_reading()?,
+        };
+        let entries = database.read(after, BATCH_BYTES)?;
+        self.database = Some(database);
+        Ok(entries)
     }
 
     pub(crate) fn append(&mut self, entries: &[Entry]) -> Result<(), DiskError> {
-        self.with_database(|database| database.append(entries))
+        let database = match self.database.take() {
+            Some(database) if database.is_writable() => database,
+            _ => Database::open(&self.path)?,
+        };
+        database.append(entries)?;
+        self.database = Some(database);
+        Ok(())
     }
 
     /// Closes the file if it was deleted or replaced, and returns its entries. They stay readable
     /// while the file is open.
     pub(crate) fn close_if_deleted(&mut self) -> Result<Option<Vec<Entry>>, DiskError> {
+        self.database.take_if(|database| database.is_outdated());
         let Some(database) = &self.database else { return Ok(None) };
         if database.is_at(&self.path) {
             return Ok(None);
@@ -51,17 +64,16 @@ impl LogFile {
         Ok(Some(entries))
     }
 
-    /// Runs `operation`, and closes the file if it fails, because redb must then open it again.
-    fn with_database<T>(
-        &mut self,
-        operation: impl FnOnce(&Database) -> Result<T, DiskError>,
-    ) -> Result<T, DiskError> {
-        let database = match self.database.take() {
-            Some(database) => database,
-            None => Database::open(&self.path, false)?,
-        };
-        let result = operation(&database)?;
-        self.database = Some(database);
-        Ok(result)
+    /// Prefers a writable database, because it can be read while another process writes.
+    fn open_for_reading(&self) -> Result<Database, DiskError> {
+        match Database::open(&self.path) {
+            Err(DiskError::Unusable(_)) => Database::open_view(&self.path, false),
+            result => result,
+        }
+    }
+
+    /// A first change on a full disk leaves an empty file.
+    fn is_created(&self) -> bool {
+        self.path.metadata().is_ok_and(|file| file.len() > 0)
     }
 }

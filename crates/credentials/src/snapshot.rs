@@ -66,6 +66,6 @@ impl Import {
         if self.entries.is_empty() {
             return Ok(());
         }
-        Database::open(path, false)?.append(&self.entries)
+        Database::open(path)?.append(&self.entries)
     }
 }

@@ -37,6 +37,20 @@ fn node_that_cannot_write_applies_and_passes_on_a_revocation() {
 }
 
 #[test]
+fn replica_starts_without_writing_and_follows_later_writes() {
+    let mut first = Node::new(1);
+    first.run(add("a", "acme"), 1);
+    // A copy of an open file is in the state that a crash leaves.
+    let crashed = first.file();
+    let reader = Node::restore(crashed.as_deref(), 2);
+    assert!(reader.accepts("a") && reader.file() == crashed);
+
+    Node::start(reader.dir.clone(), 3).run(revoke("a"), 2);
+    reader.replica.load().unwrap();
+    assert!(!reader.accepts("a"));
+}
+
+#[test]
 fn deleted_file_is_written_again() {
     let mut node = Node::new(1);
     node.run(add("a", "acme"), 1);
