@@ -174,6 +174,7 @@ impl PlanActivator {
     async fn publish_rules(&self, source: ExportedSource) -> Result<(), String> {
         let load = move || source.load().map_err(|errors| errors.to_string());
         let plan = spawn_blocking(load).await.map_err(|error| error.to_string())??;
+        self.memory.configure(plan.max_memory);
         self.discovery.configure(&plan);
         let _carryover =
             carry_over(&self.rule_deps.carryover, &self.config.snapshot(), Carryover::default());

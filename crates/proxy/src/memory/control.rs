@@ -6,12 +6,13 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
 use tidegate_base::common::metrics::Sink;
+use tidegate_http::cache::Store;
 
 use super::pressure::{MemoryPressure, WorkerMemory};
 use crate::worker::context::WorkerContext;
-use crate::worker::registry::IdleMemory;
+use crate::worker::registry::{IdleMemory, Resource};
 
-/// Controls the memory use of all workers. No method waits for a worker.
+/// Controls the memory use of all workers. No method waits for a worker's event loop.
 #[derive(Debug)]
 pub struct MemoryControl(pub(crate) Vec<Arc<WorkerContext>>);
 
@@ -39,7 +40,7 @@ impl MemoryControl {
             let was_under_pressure = worker.memory.is_under_pressure();
             worker.memory.set_pressure(pressure);
             if is_under_pressure != was_under_pressure {
-                worker.registry.track_idle(is_under_pressure);
+                worker.registry.track_idle(Resource::Memory, is_under_pressure);
                 if is_under_pressure {
                     worker.registry.wake_all();
                 }
@@ -69,6 +70,27 @@ impl MemoryControl {
             selected_bytes += worker.registry.close_idle(bytes, cutoff);
         }
         selected_bytes
+    }
+
+    /// Evicts about `bytes` of cached responses, in proportion to the sizes of the caches, and keeps
+    /// the caches from growing. Returns the size of the evicted responses.
+    pub fn shrink_caches(&self, bytes: u64) -> u64 {
+        let stores = self.cache_stores();
+        let total: u64 = stores.iter().map(|store| store.stored_bytes()).sum();
+        let share = bytes as f64 / total.max(1) as f64;
+        let shrink =
+            |store: &Arc<Store>| store.shrink((store.stored_bytes() as f64 * share).ceil() as u64);
+        stores.iter().map(shrink).sum()
+    }
+
+    /// Lets the caches that were shrunk grow by `bytes` together. Returns whether any of them is still
+    /// limited to less than its usual size.
+    pub fn regrow_caches(&self, bytes: u64) -> bool {
+        let (stores, mut is_limited) = (self.cache_stores(), false);
+        for store in &stores {
+            is_limited |= store.regrow(bytes / stores.len() as u64);
+        }
+        is_limited
     }
 
     /// The connections that hold at least `min_bytes` and are not closing yet. `with_sockets`
@@ -124,6 +146,18 @@ impl MemoryControl {
         let help = "HTTP requests and TCP connections rejected at the memory limit.";
         let rejected = sum(|memory| &memory.rejected);
         out.counter("tidegate_memory_rejected_requests_total", help, &[], rejected);
+    }
+
+    /// All workers share the caches.
+    fn cache_stores(&self) -> Vec<Arc<Store>> {
+        let Some(worker) = self.0.first() else { return Vec::new() };
+        let snapshot = worker.snapshot.load();
+        snapshot
+            .rules
+            .iter()
+            .filter_map(|rule| rule.http.as_ref()?.cache_store())
+            .cloned()
+            .collect()
     }
 
     /// All workers have the same limit and pressure, and share one span budget.

@@ -21,13 +21,15 @@ impl Store {
     pub fn pressure(&self, max_object: u64) -> Pressure {
         let index = self.index.lock();
         let (unstored, max_size) = (self.unstored_bytes() as u64, index.max_size as u64);
+        // A store that was shrunk is not critical yet, because that can cut downloads short.
+        let limit = index.limit() as u64;
         if max_size == 0 {
             // The process is being replaced, and stores nothing more.
             Pressure::None
         } else if unstored > max_size / 16 * 9 {
             // The reserve for small responses lies between 8/16 and 10/16 of the limit.
             Pressure::Critical
-        } else if unstored + max_object.min(max_size / 4) > max_size / 2 {
+        } else if unstored + max_object.min(limit / 4) > limit / 2 {
             Pressure::High
         } else {
             Pressure::None

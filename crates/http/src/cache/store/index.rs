@@ -26,6 +26,8 @@ pub(in crate::cache) struct Index {
     /// A purge removes the fetches for its URLs, which keeps their responses out of the store.
     pub(in crate::cache) fills: BTreeMap<(Arc<str>, FillId), Arc<OutcomeSender>>,
     pub(super) max_size: usize,
+    /// The limit for the stored responses while the node is short of memory.
+    pub(super) ceiling: Option<usize>,
     pub(super) responses: u64,
     pub(super) evictions: u64,
     pub(super) purged: u64,

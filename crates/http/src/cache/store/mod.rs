@@ -1,5 +1,6 @@
 //! The cache of one rule: lookup, insertion and eviction within a memory limit.
 
+mod ceiling;
 mod downloads;
 mod index;
 mod purging;
@@ -164,7 +165,7 @@ impl Store {
     pub fn make_room(&self, length: u64) -> bool {
         let mut index = self.index.lock();
         let eighths = if length <= SMALL_BODY { MAX_UNSTORED_EIGHTHS } else { 4 };
-        let fits = self.unstored_bytes() <= index.max_size / 8 * eighths;
+        let fits = self.unstored_bytes() <= index.limit() / 8 * eighths;
         if fits {
             self.evict(&mut index, 0);
         }
@@ -271,7 +272,7 @@ impl Store {
                 .saturating_sub(incoming)
                 .min(index.max_size / 8 * MAX_UNSTORED_EIGHTHS);
             // The capacity must be a nonzero multiple of 8; see `HOT_SHARE`.
-            let capacity = ((index.max_size - unstored) as u64 / 8).max(1) * 8;
+            let capacity = ((index.max_size - unstored).min(index.limit()) as u64 / 8).max(1) * 8;
             self.evict_expired(index, capacity.saturating_sub(incoming as u64), time::now());
             if capacity != self.resources.capacity() {
                 self.resources.set_capacity(capacity);
@@ -307,7 +308,7 @@ impl Store {
         let mut variants = evicted.iter().flat_map(|(_, resource)| resource.variants());
         // An evicted body that is still being read keeps its memory. Signal this if such unstored
         // memory exceeds half of the cache.
-        if self.unstored_bytes() > index.max_size / 2
+        if self.unstored_bytes() > index.limit() / 2
             && variants.any(|stored| Arc::strong_count(&stored.content) > 1)
         {
             self.evicted_download.notify_waiters();

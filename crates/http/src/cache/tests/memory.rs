@@ -20,6 +20,25 @@ fn popular_response_survives_a_scan_of_ten_times_the_limit() {
 }
 
 #[test]
+fn shrunk_store_stays_small_until_it_may_regrow() {
+    let (_caches, store) = new_store(4 * MIB);
+    let fill = || (0..500).for_each(|index| get(&format!("a/{index}")).store(&store, "", 10_000));
+    fill();
+    let full = store.stored_bytes();
+    assert!((3 * MIB..3 * MIB + 20_000).contains(&store.shrink(3 * MIB)));
+    store.set_max_size(4 * MIB);
+    fill();
+    assert!(store.usage().bytes <= MIB, "{:?}", store.usage());
+
+    assert!(store.regrow(MIB));
+    fill();
+    assert!((MIB * 3 / 2..=2 * MIB).contains(&store.usage().bytes), "{:?}", store.usage());
+    assert!(!store.regrow(3 * MIB));
+    fill();
+    assert!(store.stored_bytes() > full * 9 / 10);
+}
+
+#[test]
 fn repeated_responses_displace_those_requested_once() {
     let (_caches, store) = new_store(4 * MIB);
     (0..90).for_each(|index| get(&format!("a/once{index}")).store(&store, "", 50_000));

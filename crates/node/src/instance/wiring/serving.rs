@@ -5,9 +5,9 @@ use std::sync::Arc;
 use super::Core;
 use super::stores::Stores;
 use crate::admin::connections::LiveConnections;
+use crate::change::edit_checks::EditChecks;
 use crate::change::snapshots::SnapshotPublisher;
 use crate::change::usage_ids::UsageIdSync;
-use crate::change::user_names::UserNames;
 use crate::lifecycle::upgrade::ProcessGroup;
 use crate::overrides::bans::BanEnforcer;
 use crate::overrides::pools::PoolOverrides;
@@ -22,7 +22,7 @@ pub(crate) struct Serving {
     pub(crate) pool_overrides: Arc<PoolOverrides>,
     pub(crate) auto_bans: Arc<AutoBans>,
     pub(crate) fallbacks: Arc<CertificateFallbacks>,
-    pub(crate) user_names: Arc<UserNames>,
+    pub(crate) edit_checks: Arc<EditChecks>,
     pub(crate) snapshots: Arc<SnapshotPublisher>,
     pub(crate) usage_ids: Arc<UsageIdSync>,
     pub(crate) override_updates: Arc<OverrideUpdates>,
@@ -71,7 +71,8 @@ impl Serving {
         ));
         core.workers.report_offenses_to(&auto_bans.queue);
         let fallbacks = Arc::new(CertificateFallbacks::new(
-            core.node.config.clone(),
+            core.node.clone(),
+            stores.fallback_channel.clone(),
             stores.acme.clone(),
             core.rule_deps.managed.clone(),
             core.listeners.clone(),
@@ -110,6 +111,7 @@ impl Serving {
             core.old_processes.clone(),
             core.rule_deps.permits.clone(),
             stores.spans.clone(),
+            core.memory.clone(),
         ));
         let connections = Arc::new(LiveConnections::new(
             core.node.clone(),
@@ -122,7 +124,7 @@ impl Serving {
             pool_overrides,
             auto_bans,
             fallbacks,
-            user_names: Arc::new(UserNames::open(&core.node.config.boot_plan)),
+            edit_checks: Arc::new(EditChecks::open(&core.node.config.boot_plan)),
             snapshots,
             usage_ids,
             override_updates,

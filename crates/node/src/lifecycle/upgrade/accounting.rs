@@ -1,4 +1,5 @@
-//! Adds and removes old processes, and includes them in the node's connection counts and metrics.
+//! Adds and removes old processes, and includes them in the node's connection counts, memory usage
+//! and metrics.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,6 +16,7 @@ use super::metrics::MetricTotals;
 use super::old_process::OldProcess;
 use super::old_processes::OldProcesses;
 use super::protocol::ProcessState;
+use crate::services::memory::MemoryMonitor;
 use crate::services::span_export::SpanExport;
 use crate::state::{ActiveConfig, Phase};
 
@@ -31,6 +33,7 @@ pub(crate) struct ProcessGroup {
     old_processes: Arc<OldProcesses>,
     permits: Arc<PermitStore>,
     spans: Arc<SpanExport>,
+    pub(super) memory: Arc<MemoryMonitor>,
     pub(super) permit_requests: Arc<Mutex<PermitRequests>>,
 }
 
@@ -42,6 +45,7 @@ impl ProcessGroup {
         old_processes: Arc<OldProcesses>,
         permits: Arc<PermitStore>,
         spans: Arc<SpanExport>,
+        memory: Arc<MemoryMonitor>,
     ) -> Self {
         ProcessGroup {
             phase,
@@ -50,6 +54,7 @@ impl ProcessGroup {
             old_processes,
             permits,
             spans,
+            memory,
             permit_requests: Arc::default(),
         }
     }
@@ -86,9 +91,24 @@ impl ProcessGroup {
     }
 
     pub(super) fn add_old_process(&self, state: ProcessState, link: Arc<Link>) -> Arc<OldProcess> {
+        self.memory.share_limit_with(vec![state.pid]);
         let process = Arc::new(OldProcess::new(state, link));
         self.old_processes.processes.send_modify(|list| list.push(Arc::clone(&process)));
         process
+    }
+
+    /// The IDs of this process and of all old processes.
+    pub(super) fn pids(&self) -> Vec<u32> {
+        let mut pids = vec![std::process::id()];
+        pids.extend(self.old_processes.list().iter().map(|process| process.state.lock().pid));
+        pids
+    }
+
+    /// Whether `process` is the oldest, and the old processes make the node reject requests.
+    pub(super) fn needs_memory_of(&self, process: &Arc<OldProcess>) -> bool {
+        !self.phase.is_superseded()
+            && self.memory.rejects_because_of_other_processes()
+            && self.old_processes.list().first().is_some_and(|oldest| Arc::ptr_eq(oldest, process))
     }
 
     /// Removes a process that has exited. Never returns if a newer process takes over first.

@@ -162,6 +162,7 @@ impl Upgrader {
         let (process, link, requests) = NewProcess::start(binary)
             .await
             .map_err(|error| format!("cannot start {}: {error}", binary.display()))?;
+        self.processes.memory.share_limit_with(vec![process.pid]);
         let mut attempt = Attempt {
             upgrader: self,
             binary,
@@ -259,6 +260,12 @@ impl Attempt<'_> {
     /// Stops changing the node's state, sends it, and waits until the new process has imported it.
     async fn hand_over(&mut self, prepared: &Prepared) -> Result<(), String> {
         let upgrader = self.upgrader;
+        // The new process would have to stop this one, with all of its connections.
+        if upgrader.processes.memory.rejects_because_of_other_processes() {
+            return Err("the running and the new process together exceed the memory limit; raise \
+                        `max_memory` or the cgroup's limit, or restart the node instead"
+                .to_owned());
+        }
         self.closed_gate = Some(upgrader.gate.block_commands().await?);
         upgrader.services.check_upgrade(UpgradeCheck::Successor(prepared)).await?;
         upgrader.services.check_upgrade(UpgradeCheck::Handover).await?;

@@ -38,6 +38,10 @@ const MAX_REPORT_INTERVAL: Duration = Duration::from_secs(2);
 const METRICS_INTERVAL: Duration = Duration::from_secs(1);
 /// A process that is still running this long after its deadline is killed.
 const KILL_DELAY: Duration = Duration::from_secs(5);
+/// How long old processes may make the node reject requests for lack of memory. They first get this
+/// time to reset their largest connections.
+const MEMORY_TIMEOUT: Duration = Duration::from_secs(2);
+const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Serves the old processes, and keeps their state current.
 pub(crate) struct ProcessMonitor {
@@ -148,7 +152,12 @@ impl OldProcess {
                 (revision != sent_revision).then(|| state::export_overrides(&monitor.overrides));
             let with_metrics = started >= next_metrics;
             *self.report_requested_at.lock() = Some(started);
-            if let Ok(report) = self.link.call(&Request::Report { overrides, with_metrics }).await {
+            let pids = if with_metrics { monitor.processes.pids() } else { Vec::new() };
+            if with_metrics {
+                monitor.processes.memory.share_limit_with(pids.clone());
+            }
+            let request = Request::Report { overrides, with_metrics, pids };
+            if let Ok(report) = self.link.call(&request).await {
                 sent_revision = revision;
                 self.apply_report(&monitor, report);
             }
@@ -193,6 +202,24 @@ impl OldProcess {
         if should_apply {
             monitor.processes.apply_inherited_counts();
         }
+    }
+
+    /// Stops the process if the node cannot serve requests beside it. Never returns.
+    async fn enforce_memory_limit(self: &Arc<Self>, monitor: &Weak<ProcessMonitor>) {
+        let mut deadline = time::now() + MEMORY_TIMEOUT;
+        while let Some(monitor) = monitor.upgrade() {
+            if !monitor.processes.needs_memory_of(self) {
+                deadline = time::now() + MEMORY_TIMEOUT;
+            } else if time::now() >= deadline {
+                let pid = self.state.lock().pid;
+                tracing::warn!(target: LOG_TARGET, pid, "stopping an old process to stay within `max_memory`");
+                self.stop(Duration::ZERO);
+                break;
+            }
+            drop(monitor);
+            sleep(MEMORY_CHECK_INTERVAL).await;
+        }
+        std::future::pending().await
     }
 
     /// Kills the process if it overruns its deadline, for example because it is frozen. Never returns.
@@ -241,6 +268,7 @@ impl ProcessMonitor {
                 () = process.send_denials(collections) => {}
                 () = process.send_jwt_keys(&monitor) => {}
                 () = process.send_services(&monitor) => {}
+                () = process.enforce_memory_limit(&monitor) => {}
                 () = process.enforce_deadline(&monitor) => {}
             }
             committed.notify_one();

@@ -56,7 +56,13 @@ pub(super) enum Request {
     FlowsEnd(Box<Report>),
 
     /// To an old process: merge these overrides. Returns a [`Report`].
-    Report { overrides: Option<String>, with_metrics: bool },
+    Report {
+        overrides: Option<String>,
+        with_metrics: bool,
+        /// All processes of the node, which share its memory limit.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        pids: Vec<u32>,
+    },
     /// To an old process: list or close connections. Returns the result of the admin API.
     Connections(ConnectionOperation),
     /// To an old process: run the health checks of these pools. The reply is empty.

@@ -165,7 +165,10 @@ impl Retired {
     async fn handle(&mut self, Incoming { request, mut attachments, responder }: Incoming) {
         let deps = Arc::clone(&self.deps);
         match request {
-            Request::Report { overrides, with_metrics } => {
+            Request::Report { overrides, with_metrics, pids } => {
+                if !pids.is_empty() {
+                    deps.processes.memory.share_limit_with(pids);
+                }
                 let has_changes = self.reported_revision != Some(deps.overrides.revision());
                 state::merge_overrides(overrides.as_deref(), &deps.overrides);
                 self.reported_revision = Some(deps.overrides.revision());

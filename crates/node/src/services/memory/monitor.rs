@@ -33,12 +33,19 @@ const RESERVATION_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// The node's handle to the thread, which stops when this is dropped.
 pub(crate) struct MemoryMonitor {
-    settings: mpsc::Sender<MaxMemory>,
+    updates: mpsc::Sender<Update>,
     /// Has the capacity of the host or the cgroup.
     first_sample: MemorySample,
     status: Arc<Mutex<Status>>,
-    /// Declared after `settings`, because dropping the sender stops the thread.
+    /// Declared after `updates`, because dropping the sender stops the thread.
     _thread: JoinOnDrop,
+}
+
+/// A message to the thread.
+enum Update {
+    Setting(MaxMemory),
+    /// These processes belong to the node too.
+    Processes(Vec<u32>),
 }
 
 /// The thread holds a reference to the access log, which is flushed only when it is dropped.
@@ -110,20 +117,32 @@ impl MemoryMonitor {
             status: Arc::clone(&status),
             state: PressureState::default(),
             reported: Normal,
+            are_caches_shrunk: false,
             next_release: now,
             next_search: now,
         };
-        let (settings, receiver) = mpsc::channel();
+        let (updates, receiver) = mpsc::channel();
         let thread = thread::Builder::new()
             .name("memory".to_owned())
             .spawn(move || monitor.run(&receiver))?;
-        Ok(MemoryMonitor { settings, first_sample, status, _thread: JoinOnDrop(Some(thread)) })
+        Ok(MemoryMonitor { updates, first_sample, status, _thread: JoinOnDrop(Some(thread)) })
     }
 
     /// Applies the setting of a reloaded configuration.
     pub(crate) fn configure(&self, setting: MaxMemory) {
         // The thread runs for as long as this sender exists.
-        let _ = self.settings.send(setting);
+        let _ = self.updates.send(Update::Setting(setting));
+    }
+
+    /// Counts the memory of these processes against the limit too, until they exit.
+    pub(crate) fn share_limit_with(&self, pids: Vec<u32>) {
+        let _ = self.updates.send(Update::Processes(pids));
+    }
+
+    /// Whether the node rejects requests, and would not do so without its other processes.
+    pub(crate) fn rejects_because_of_other_processes(&self) -> bool {
+        let Status { budget, pressure, .. } = *self.status.lock();
+        pressure == RejectRequests && budget.fits_without_other_processes()
     }
 
     /// The limit in bytes that `setting` results in.
@@ -170,17 +189,21 @@ struct MonitorThread {
     state: PressureState,
     /// The highest step that was logged since usage was last normal.
     reported: MemoryPressure,
+    are_caches_shrunk: bool,
     next_release: Instant,
     next_search: Instant,
 }
 
 impl MonitorThread {
-    fn run(mut self, settings: &mpsc::Receiver<MaxMemory>) {
+    fn run(mut self, updates: &mpsc::Receiver<Update>) {
         // Without the privilege, the scheduler still favors a thread that mostly sleeps.
         let _ = raise_thread_priority();
         loop {
-            match settings.recv_timeout(self.check(time::now())) {
-                Ok(setting) => self.setting = setting,
+            match updates.recv_timeout(self.check(time::now())) {
+                Ok(Update::Setting(setting)) => self.setting = setting,
+                Ok(Update::Processes(pids)) => {
+                    pids.into_iter().for_each(|pid| self.source.add_process(pid));
+                }
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return,
             }
@@ -196,18 +219,22 @@ impl MonitorThread {
         let budget = self.measure(now);
         self.control.set_limit(budget.limit);
         let previous = self.state.pressure();
-        if previous >= CloseConnections || budget.starts(CloseConnections) {
+        let must_free = previous >= CloseConnections || budget.starts(CloseConnections);
+        if must_free {
             idle = self.close_idle(idle, budget.without(closing), now);
         }
         let closing = closing + idle.closing;
-        let pressure = self.state.update(budget, closing, now);
+        // No response is evicted and no transfer is cut for memory that idle connections can free.
+        let remaining = budget.without(closing + budget.closable_idle(idle.open));
+        let excess = if must_free { remaining.excess(CloseConnections) } else { 0 };
+        let evicted = self.resize_caches(excess, budget, now);
+        let pressure = self.state.update(budget.without(evicted), closing, now);
         if pressure != previous {
             self.control.set_pressure(pressure);
         }
-        if pressure >= CloseConnections && now >= self.next_search {
-            // No transfer is cut for memory that idle connections are going to free.
-            let remaining = budget.without(closing + budget.closable_idle(idle.open));
-            self.close_largest(remaining.excess(CloseConnections), budget);
+        // Transfers are cut only when the caches have nothing left to evict.
+        if evicted == 0 && self.state.may_reset(budget, now) && now >= self.next_search {
+            self.close_largest(excess, budget);
         }
         self.report(budget, pressure);
         match pressure == previous {
@@ -262,6 +289,24 @@ impl MonitorThread {
             self.next_release = now;
         }
         IdleMemory { open: idle.open.saturating_sub(selected), closing }
+    }
+
+    /// Evicts `excess` bytes of cached responses, or lets the caches grow again if there is room.
+    /// Returns the size of the evicted responses.
+    fn resize_caches(&mut self, excess: u64, budget: Budget, now: Instant) -> u64 {
+        if excess == 0 {
+            if self.are_caches_shrunk && budget.room_for_caches() > 0 {
+                self.are_caches_shrunk = self.control.regrow_caches(budget.room_for_caches());
+            }
+            return 0;
+        }
+        self.are_caches_shrunk = true;
+        let evicted = self.control.shrink_caches(excess);
+        if evicted > 0 {
+            // The next sample must show what that has freed, or too much would be evicted.
+            self.next_release = now;
+        }
+        evicted
     }
 
     /// Closes the largest connections, to free up to `excess` bytes.

@@ -27,6 +27,11 @@ const SPARED_IDLE_PERCENT: u64 = 5;
 const IDLE_REPORT_TIME: Duration = Duration::from_millis(250);
 /// How long usage must stay low before compression resumes.
 const RECOVERY_DELAY: Duration = Duration::from_secs(1);
+/// How long the largest process of a node waits before it resets connections, so that the current
+/// process can shrink its caches first.
+const LARGEST_PROCESS_DELAY: Duration = Duration::from_millis(200);
+/// How long the other processes wait. The largest process probably has the largest connections.
+const SMALLER_PROCESS_DELAY: Duration = Duration::from_secs(1);
 /// The fastest rate at which one worker fills new memory, in bytes per second.
 const MAX_GROWTH_PER_WORKER: f64 = 2e9;
 const MIN_SAMPLE_INTERVAL: Duration = Duration::from_millis(2);
@@ -37,6 +42,8 @@ const MAX_SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct Budget {
     pub(super) used: u64,
     pub(super) limit: Option<u64>,
+    /// The part of `used` that belongs to the node's other processes.
+    pub(super) other_processes: u64,
     /// Whether `used` includes socket buffers.
     pub(super) includes_sockets: bool,
     /// Whether `used` includes a temporary allocation. Connections are then closed only to avoid
@@ -56,7 +63,9 @@ impl Budget {
         let room = auto.zip(limit).map_or(0, |(auto, limit)| auto.saturating_sub(limit));
         let kernel = sample.kernel.saturating_sub(room);
         let includes_sockets = kernel > 0 && sample.has_socket_buffers;
-        Budget { used: sample.process + kernel, limit, includes_sockets, has_reservation: false }
+        let other_processes = sample.other_processes;
+        let used = sample.process + other_processes + kernel;
+        Budget { used, limit, other_processes, includes_sockets, has_reservation: false }
     }
 
     /// Whether usage is high enough for `step` to start.
@@ -66,8 +75,19 @@ impl Budget {
 
     /// How many bytes must be freed for `step` to end.
     pub(super) fn excess(&self, step: MemoryPressure) -> u64 {
-        let end_percent = self.threshold_percent(step).saturating_sub(HYSTERESIS_PERCENT);
-        self.limit.map_or(0, |limit| self.used.saturating_sub(percent(limit, end_percent)))
+        self.used.saturating_sub(self.end_of(step))
+    }
+
+    /// How many bytes the caches may take back without bringing connections close to being closed.
+    pub(super) fn room_for_caches(&self) -> u64 {
+        // The room of a temporary allocation is not meant for caches.
+        let budget = Budget { has_reservation: false, ..*self };
+        budget.end_of(CloseConnections).saturating_sub(self.used)
+    }
+
+    /// Whether the node could stop rejecting requests if its other processes exited.
+    pub(super) fn fits_without_other_processes(&self) -> bool {
+        self.other_processes > 0 && self.without(self.other_processes).excess(RejectRequests) == 0
     }
 
     /// The budget once `bytes` are freed.
@@ -107,6 +127,21 @@ impl Budget {
             .clamp(MIN_SAMPLE_INTERVAL, MAX_SAMPLE_INTERVAL)
     }
 
+    /// How long this process leaves an excess to the other processes, which see it too.
+    fn reset_delay(&self) -> Duration {
+        match self.other_processes {
+            0 => Duration::ZERO,
+            others if others <= self.used / 2 => LARGEST_PROCESS_DELAY,
+            _ => SMALLER_PROCESS_DELAY,
+        }
+    }
+
+    /// The usage at which `step` ends, in bytes.
+    fn end_of(&self, step: MemoryPressure) -> u64 {
+        let end_percent = self.threshold_percent(step).saturating_sub(HYSTERESIS_PERCENT);
+        self.limit.map_or(u64::MAX, |limit| percent(limit, end_percent))
+    }
+
     /// The usage at which `step` starts, in percent of the limit.
     fn threshold_percent(&self, step: MemoryPressure) -> u64 {
         match step {
@@ -126,11 +161,24 @@ pub(super) struct PressureState {
     low_since: Option<Instant>,
     /// When the first step last started.
     started_at: Option<Instant>,
+    /// When the closing of connections last started.
+    closing_since: Option<Instant>,
 }
 
 impl PressureState {
     pub(super) fn pressure(&self) -> MemoryPressure {
         self.pressure
+    }
+
+    /// Whether this process may reset connections that are not idle.
+    pub(super) fn may_reset(&self, budget: Budget, now: Instant) -> bool {
+        match self.pressure {
+            Normal | StopCompressing => false,
+            CloseConnections => {
+                self.closing_since.is_none_or(|since| now >= since + budget.reset_delay())
+            }
+            RejectRequests => true,
+        }
     }
 
     /// Moves at most one step, so that each step is tried before the next. `closing` is the memory
@@ -146,7 +194,10 @@ impl PressureState {
                 self.started_at = Some(now);
                 StopCompressing
             }
-            StopCompressing if budget.starts(CloseConnections) => CloseConnections,
+            StopCompressing if budget.starts(CloseConnections) => {
+                self.closing_since = Some(now);
+                CloseConnections
+            }
             CloseConnections if must_reject => RejectRequests,
             RejectRequests if is_low => CloseConnections,
             CloseConnections if is_low => StopCompressing,
@@ -199,7 +250,13 @@ mod tests {
         let derive = |setting, capacity| {
             let budget = Budget::new(
                 setting,
-                MemorySample { process: 100, kernel: 50, has_socket_buffers: true, capacity },
+                MemorySample {
+                    process: 60,
+                    other_processes: 40,
+                    kernel: 50,
+                    has_socket_buffers: true,
+                    capacity,
+                },
             );
             (budget.used, budget.limit, budget.includes_sockets)
         };
@@ -250,6 +307,25 @@ mod tests {
         let steps = [94, 94, 95, 90]
             .map(|used| state.update(Budget { has_reservation: true, ..budget(used) }, 0, now));
         assert_eq!(steps, [StopCompressing, StopCompressing, CloseConnections, StopCompressing]);
+    }
+
+    #[test]
+    fn largest_process_resets_its_connections_first() {
+        for (other_processes, first_reset_ms) in [(0, 0), (20, 200), (60, 1000)] {
+            let (budget, start) = (Budget { other_processes, ..budget(85) }, time::now());
+            let mut state = PressureState { pressure: StopCompressing, ..PressureState::default() };
+            assert_eq!(state.update(budget, 0, start), CloseConnections);
+            let may_reset = |ms: &u64| state.may_reset(budget, start + Duration::from_millis(*ms));
+            assert_eq!((0..2000).find(may_reset), Some(first_reset_ms));
+        }
+    }
+
+    #[test]
+    fn other_processes_are_blamed_only_if_their_exit_helps() {
+        let fits = [0, 9, 10].map(|other_processes| {
+            Budget { other_processes, ..budget(100) }.fits_without_other_processes()
+        });
+        assert_eq!(fits, [false, false, true]);
     }
 
     #[test]

@@ -1,9 +1,10 @@
-//! Measures the memory that the process uses and the memory that it may use.
+//! Measures the memory that the node's processes use, and the memory that they may use.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use tidegate_net::cgroup::{Cgroup, entry};
@@ -24,6 +25,8 @@ const MAX_KERNEL_BYTES_PER_DESCRIPTOR: u64 = 6 * 1024;
 pub struct MemorySample {
     /// The resident memory of the process, without the files that it maps.
     pub process: u64,
+    /// The same for the node's other processes, which exist during and after an upgrade.
+    pub other_processes: u64,
     /// The kernel memory that counts against the limit of the cgroup.
     pub kernel: u64,
     /// Whether `kernel` includes socket buffers, as it does in cgroup v2.
@@ -39,12 +42,18 @@ pub trait MemorySource: Send + 'static {
 
     /// Returns freed memory to the system, so that the next sample does not include it.
     fn release(&mut self) {}
+
+    /// Includes another process of the node in the samples, until it exits.
+    fn add_process(&mut self, _pid: u32) {}
 }
 
 /// Reads `/proc` and `/sys/fs/cgroup`. Usage files stay open, so that sampling works when file
 /// descriptors run out.
 pub(crate) struct SystemMemory {
+    proc_dir: PathBuf,
     status: Option<File>,
+    /// The `status` of each other process. An open file never refers to a later process with that ID.
+    other_statuses: BTreeMap<u32, File>,
     /// The `memory.stat` of a cgroup v2.
     cgroup_stat: Option<File>,
     /// The `memory.kmem.usage_in_bytes` of a cgroup v1.
@@ -62,7 +71,9 @@ impl SystemMemory {
         let cgroup = Cgroup::find(root, "self", "memory");
         let open_beside = |marker, name| File::open(cgroup.directory_with(marker)?.join(name)).ok();
         SystemMemory {
+            proc_dir: root.join("proc"),
             status: File::open(root.join("proc/self/status")).ok(),
+            other_statuses: BTreeMap::new(),
             cgroup_stat: open_beside("memory.max", "memory.stat"),
             kernel_usage: open_beside("memory.limit_in_bytes", "memory.kmem.usage_in_bytes"),
             cgroup,
@@ -86,25 +97,33 @@ impl MemorySource for SystemMemory {
             self.cgroup_limit = self.read_cgroup_limit().unwrap_or(self.cgroup_limit);
         }
         let status = self.status.as_ref().map(read_from_start).unwrap_or_default();
+        let process = resident_bytes(&status);
+        // `FDSize` is the size of the descriptor table, which bounds the number of open sockets.
+        let (mut other_processes, mut descriptors) = (0, sum_entries(&status, &["FDSize:"]));
+        self.other_statuses.retain(|_, file| {
+            let status = read_from_start(file);
+            other_processes += resident_bytes(&status);
+            descriptors += sum_entries(&status, &["FDSize:"]);
+            !status.is_empty()
+        });
         let kernel = match (&self.cgroup_stat, &self.kernel_usage) {
             // Without a limit, the cgroup is often shared with unrelated processes.
             _ if self.cgroup_limit.is_none() => 0,
             (Some(stat), _) => {
                 let stat = read_from_start(stat);
-                // `FDSize` is the size of the descriptor table, which bounds the number of open
-                // sockets.
-                let max_pinned = sum_entries(&status, &["FDSize:"]) * PINNED_BYTES_PER_DESCRIPTOR;
+                let max_pinned = descriptors * PINNED_BYTES_PER_DESCRIPTOR;
                 let pinned = sum_entries(&stat, &["slab_reclaimable"]).min(max_pinned);
                 sum_entries(&stat, &KERNEL_ENTRIES) + pinned
             }
             (None, Some(usage)) => {
-                let max = sum_entries(&status, &["FDSize:"]) * MAX_KERNEL_BYTES_PER_DESCRIPTOR;
+                let max = descriptors * MAX_KERNEL_BYTES_PER_DESCRIPTOR;
                 read_from_start(usage).trim().parse::<u64>().unwrap_or(0).min(max)
             }
             (None, None) => 0,
         };
         MemorySample {
-            process: sum_entries(&status, &["RssAnon:", "VmSwap:"]) * 1024,
+            process,
+            other_processes,
             kernel,
             has_socket_buffers: self.cgroup_stat.is_some(),
             capacity: self.cgroup_limit.or(self.physical),
@@ -114,6 +133,20 @@ impl MemorySource for SystemMemory {
     fn release(&mut self) {
         release_free_memory();
     }
+
+    fn add_process(&mut self, pid: u32) {
+        if pid == std::process::id() || self.other_statuses.contains_key(&pid) {
+            return;
+        }
+        // The next report of an old process repeats an attempt that fails.
+        if let Ok(file) = File::open(self.proc_dir.join(format!("{pid}/status"))) {
+            self.other_statuses.insert(pid, file);
+        }
+    }
+}
+
+fn resident_bytes(status: &str) -> u64 {
+    sum_entries(status, &["RssAnon:", "VmSwap:"]) * 1024
 }
 
 /// The current text of a kernel file, or an empty string if it cannot be read.
@@ -184,6 +217,21 @@ mod tests {
             files.push(("sys/fs/cgroup/memory/memory.kmem.usage_in_bytes", usage));
             assert_eq!(sample(&files), (counted, Some(5000)));
         }
+    }
+
+    #[test]
+    fn other_process_counts_once_and_until_it_exits() {
+        let mut child = std::process::Command::new("sleep").arg("600").spawn().unwrap();
+        let mut source = SystemMemory::open(Path::new("/"));
+        for pid in [child.id(), child.id(), std::process::id()] {
+            source.add_process(pid);
+        }
+        let (count, running) = (source.other_statuses.len(), source.sample(time::now()));
+        child.kill().unwrap();
+        child.wait().unwrap();
+        assert!(count == 1 && running.other_processes > 0, "{count}: {running:?}");
+        assert_eq!(source.sample(time::now()).other_processes, 0);
+        assert!(source.other_statuses.is_empty());
     }
 
     #[test]
