@@ -7,13 +7,14 @@ use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
+use tidegate_acme::{Record, Store};
 use tidegate_net::tls::CertInfo;
 
 use super::ca::{Ca, CaOptions};
 use super::client::provider;
 use super::front::NEW_ORDER;
 use super::scenario;
-use super::site::{REDIRECT, Site, TIMEOUT, rules, served, wait_for, wait_ready};
+use super::site::{REDIRECT, Site, rules, served, wait_for, wait_ready};
 
 /// Writes an expired certificate for `a.test`, and returns the setting that serves it.
 fn expired_file(site: &Site) -> String {
@@ -26,15 +27,21 @@ fn expired_file(site: &Site) -> String {
 
 #[test]
 #[ignore = "needs root and Pebble"]
-fn certificate_is_kept_if_an_expired_file_replaces_it_while_the_node_is_stopped() {
+fn certificate_is_kept_if_an_expired_file_replaces_it_after_a_crash() {
     scenario(&[], || {
         let (mut site, ca) = (Site::new(1), Ca::start(&CaOptions::default()));
         site.start(&rules(&ca.section(&["a.test"], ""), REDIRECT));
         let serial = site.wait_for_certificate(&ca, "a.test");
         let edited = site.config(0, &rules(&expired_file(&site), REDIRECT));
         let node = &mut site.nodes[0];
-        node.signal(libc::SIGTERM);
-        node.wait_exit(TIMEOUT);
+        let state = node.config_path().with_file_name("state");
+        let is_issued = |record: Record| record.certificate.is_some();
+        wait_for("the certificate and its name are saved", || {
+            let is_stored =
+                Store::new(&state).load_all().any(|(_, read)| read.is_ok_and(is_issued));
+            (is_stored && state.join("fallback-certificates.json").exists()).then_some(())
+        });
+        node.kill();
         node.replace_config(&edited);
         node.relaunch();
         wait_ready(node);

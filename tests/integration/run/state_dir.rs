@@ -475,7 +475,7 @@ fn first_start_after_a_release_without_saved_prefixes_compares_users_with_the_la
     let options = ["--last-good", last_good.to_str().unwrap()];
     configure(&["a"]);
     stop(instance.start_with(&options));
-    fs::remove_file(dir.path().join("state/user-prefixes.json")).unwrap();
+    fs::remove_file(dir.path().join("state/last-rules.json")).unwrap();
     configure(&["a", "b"]);
     let _node = instance.start_with(&options);
     assert!(becomes_true(TIMEOUT, || instance.cli("status").contains("would rename the users")));

@@ -76,15 +76,43 @@ fn file_starts_with_the_overlap_closed_only_if_it_comes_from_a_backup() {
 }
 
 #[test]
-fn reload_fails_if_an_exception_would_hide_a_new_protection() {
+fn exception_hides_no_new_protection_in_a_reload_an_upgrade_or_a_restart() {
+    const ERROR: &str = "would lift a further protection";
     let dir = tempfile::tempdir().unwrap();
     let (file, web, admin) = (dir.path().join("lb.yaml"), free_port(), free_port());
-    let text = config(web, admin, STATED);
-    fs::write(&file, &text).unwrap();
-    let _node = Node::start(&file, 1024);
-    assert!(becomes_true(TIMEOUT, || reload(admin).status.success()));
+    let text = format!("state_dir: state\n{}", config(web, admin, STATED));
     let added = "    routes:\n      - { match: { path_prefix: /.git }, respond: 403 }\n";
-    fs::write(&file, text.replace("    routes:\n", added)).unwrap();
-    let error = String::from_utf8(reload(admin).stderr).unwrap();
-    assert!(error.contains("would lift a further protection"), "{error}");
+    let edited = text.replace("    routes:\n", added);
+    let errors_of = |arguments: &[&str]| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_tidegate"));
+        command.args(arguments).env("TIDEGATE_ADMIN", format!("127.0.0.1:{admin}"));
+        String::from_utf8(command.output().unwrap().stderr).unwrap()
+    };
+    let [summary, last_good] =
+        ["state/last-rules.json", "last-good/last-good.json"].map(|name| dir.path().join(name));
+    fs::write(&file, &text).unwrap();
+    let node = start_with_last_good(&file);
+    assert!(becomes_true(TIMEOUT, || reload(admin).status.success()));
+    fs::write(&file, &edited).unwrap();
+    let error = errors_of(&["reload"]);
+    assert!(error.contains(ERROR), "{error}");
+    assert!(becomes_true(TIMEOUT, || summary.exists() && last_good.exists()));
+    let error = errors_of(&["upgrade"]);
+    assert!(error.contains(ERROR), "{error}");
+    drop(node);
+
+    let exit_status = Node::start(&file, 1024).wait_for_exit(TIMEOUT);
+    assert_eq!(exit_status.and_then(|status| status.code()), Some(1));
+    let node = start_with_last_good(&file);
+    assert!(becomes_true(TIMEOUT, || status(admin).contains(ERROR)));
+    assert!(becomes_true(TIMEOUT, || get(web, "/index.php") == "200"));
+    drop(node);
+
+    // Version 0.8.0 accepts the edit, and updates only the last good copy.
+    let mut copy: serde_json::Value =
+        serde_json::from_slice(&fs::read(&last_good).unwrap()).unwrap();
+    copy["texts"][0][1] = edited.into();
+    fs::write(&last_good, copy.to_string()).unwrap();
+    let _node = start_with_last_good(&file);
+    assert!(becomes_true(TIMEOUT, || get(web, "/.git/config") == "403"));
 }

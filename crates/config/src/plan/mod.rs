@@ -2,7 +2,7 @@
 
 pub(crate) mod digest;
 mod oidc;
-pub(crate) mod public_exceptions;
+pub mod public_exceptions;
 pub(crate) mod rule_set;
 pub mod webhook;
 

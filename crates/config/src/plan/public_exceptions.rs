@@ -1,41 +1,47 @@
-//! Rejects an edit after which an existing exception for public requests hides a further protection.
+//! The exceptions for public requests, and the protections that they lift.
 //!
 //! One file cannot show whether such an exception is intended. `tidegate import` writes them, and 0.8.0
-//! accepts them. An edit shows that the exception is older than the protection.
+//! accepts them. A node therefore compares them across an edit, which shows that an exception is older
+//! than a protection. It saves them for that, so the field names are a storage format.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
+
+use serde::{Deserialize, Serialize};
 
 use crate::plan::Plan;
 
-/// The exceptions of a plan, by the names of their rule and route, and by their key.
-pub(crate) type PublicExceptions = BTreeMap<(String, String, &'static str), Lifted>;
+/// The exceptions of a plan, by the name of their rule.
+pub(crate) type PublicExceptions = HashMap<String, Vec<PublicSetting>>;
 
-/// The protections that one exception lifts, although its route does not name their requests.
-#[derive(Default)]
-pub(crate) struct Lifted {
-    pub(crate) count: usize,
-    /// Names the first few protections.
-    pub(crate) description: String,
+/// A setting that admits every client, such as `auth: { enabled: false }`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PublicSetting {
+    /// The index of the route that has the setting.
+    pub route: usize,
+    /// The name of that route.
+    pub name: String,
+    /// The key of the setting.
+    pub key: String,
+    /// The protections that the setting lifts, apart from inherited `auth` and those of catch-alls.
+    pub lifted: Vec<LiftedProtection>,
+}
+
+/// The requests that one route takes from a protected route.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LiftedProtection {
+    /// The index of the route that serves them. It has the setting, or inherits it from its parent.
+    pub winner: usize,
+    /// The index of the protected route.
+    pub protected: usize,
+    /// Whether the winner matches only requests of the protected route, so that its author knew about it.
+    pub is_specific: bool,
+    /// Names the protection and its route in a message.
+    pub description: String,
 }
 
 impl Plan {
-    /// Checks that no exception of the `running` plan lifts more protections in this plan.
-    ///
-    /// # Errors
-    ///
-    /// The message names the exception, the protections and the fix.
-    pub fn check_exceptions(&self, running: &Plan) -> Result<(), String> {
-        for (id @ (rule, route, key), lifted) in &*self.written.public_exceptions {
-            let earlier = running.written.public_exceptions.get(id);
-            if earlier.is_some_and(|earlier| earlier.count < lifted.count) {
-                return Err(format!(
-                    "rule {rule}: the `{key}` of route {route} admits everyone, and after this edit it \
-                     would lift a further protection (it would lift {}); add a route that has the \
-                     conditions of both routes, and either the protection or the exception",
-                    lifted.description
-                ));
-            }
-        }
-        Ok(())
+    /// The exceptions for public requests in the rule with this name.
+    pub fn public_exceptions(&self, rule: &str) -> &[PublicSetting] {
+        self.written.public_exceptions.get(rule).map(Vec::as_slice).unwrap_or_default()
     }
 }

@@ -45,7 +45,8 @@ use rank::HostRank;
 pub use request_set::{RequestSet, RequestSets};
 use table::{Conditions, Matchers, PathTable};
 pub use unreachable::{
-    Bypass, Exceptions, MAX_SEARCH_STEPS, OverlapSearch, Unreachable, shared_requests, unreachable,
+    Bypass, Exceptions, MAX_SEARCH_STEPS, OverlapSearch, RequestSearch, Unreachable, outranking,
+    shared_requests, unreachable,
 };
 
 use crate::message::RequestHead;

@@ -29,6 +29,7 @@ use crate::peers::peer_calls::{PeerQuery, ResponseEnvelope, to_json};
 use crate::replicated::{Collections, Replicated as _};
 use crate::services::active_backends::ActiveBackends;
 use crate::services::attendance::Attendance;
+use crate::services::certificate_fallbacks::CertificateFallbacks;
 use crate::services::credential_files::CredentialSync;
 use crate::services::floating_ips::FloatingIpService;
 use crate::services::gossip_keys::KeyComparison;
@@ -46,6 +47,7 @@ pub(crate) struct QueryServer {
     pub(crate) collections: Arc<Collections>,
     pub(crate) maintenance: Arc<Maintenance>,
     pub(crate) credential_files: Arc<CredentialSync>,
+    pub(crate) fallbacks: Arc<CertificateFallbacks>,
     pub(crate) key_comparison: Arc<KeyComparison>,
     pub(crate) floating_ips: Arc<FloatingIpService>,
     pub(crate) attendance: Arc<Attendance>,
@@ -153,6 +155,7 @@ impl QueryServer {
             PeerQuery::DeleteFallback(name) => {
                 to_json(&self.api.commands.renewals.delete_local_fallback(&name).await)
             }
+            PeerQuery::HasFallbacks => to_json(&!self.fallbacks.in_use().is_empty()),
             PeerQuery::Topics => to_json(&*self.api.node.topics.lock()),
             PeerQuery::OverridesHash => to_json(&self.delivery.overrides.digest().hash),
             PeerQuery::Time => to_json(&time::unix_ms()),

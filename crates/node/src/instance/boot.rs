@@ -16,7 +16,7 @@ use crate::admin::overview::{itemized_overview, record_traffic};
 use crate::admin::peer_queries::serve_peer_queries;
 use crate::admin::servers::ControlListeners;
 use crate::barrier::{Barrier, OverridesTopic, StartupTopic};
-use crate::change::user_names::RuleUsers;
+use crate::change::edit_checks::RuleSummary;
 use crate::instance::Node;
 use crate::lifecycle::boot_error::BootError;
 use crate::lifecycle::upgrade::Takeover;
@@ -35,8 +35,8 @@ pub(crate) struct RunLoop {
     /// Set if this process is the successor of a running one.
     pub(crate) takeover: Option<Arc<Takeover>>,
     pub(crate) config_from_pipe: bool,
-    /// The users of the last good configuration, if their prefixes have not been saved.
-    pub(crate) earlier_users: Vec<RuleUsers>,
+    /// The rules of the last good configuration, if they replace the saved summary.
+    pub(crate) last_good_rules: Option<RuleSummary>,
     /// Fail instead of starting without rules if the stored revision does not fit the configuration.
     pub(crate) requires_revision: bool,
 }
@@ -95,8 +95,8 @@ impl Node {
         let old_processes = Arc::clone(&self.core.old_processes);
         self.core.overrides.on_change(move || old_processes.overrides_changed());
         self.changes.files.record_startup_errors();
-        if let Some(run_loop) = &run_loop {
-            self.serving.user_names.assume_earlier(&run_loop.earlier_users);
+        if let Some(rules) = run_loop.as_ref().and_then(|run| run.last_good_rules.clone()) {
+            self.serving.edit_checks.remember(rules);
         }
         let mut control_listeners = Some(inputs.control_listeners);
         // A successor leaves probes to the running process until it is ready itself.

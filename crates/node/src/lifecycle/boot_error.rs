@@ -69,9 +69,9 @@ pub enum BootError {
     /// The host cannot run the kernel rules. Each line has a cause and its fix.
     #[error("{0}")]
     KernelForwarding(String),
-    /// The plan gives existing users other names, without stating their prefix.
+    /// The plan renames existing users, or an existing exception hides one of its protections.
     #[error("{0}")]
-    RenamedUsers(String),
+    UnsafeEdit(String),
     /// The plan would move working traffic to backends that are down.
     #[error("{0}")]
     LostTraffic(String),

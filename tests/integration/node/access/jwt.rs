@@ -220,7 +220,7 @@ async fn second_issuer_needs_the_prefix_of_existing_users_in_a_reload_and_a_rest
     };
     let node = TestNode::start(host, &text(&one)).await;
     assert_eq!(node.reload(&text(&two)).await, ReloadOutcome::Rejected);
-    wait_until("the prefixes are saved", || state.join("user-prefixes.json").exists()).await;
+    wait_until("the prefixes are saved", || state.join("last-rules.json").exists()).await;
     drop(node);
     wait_until_released(host, &state).await;
 

@@ -171,6 +171,44 @@ async fn client_without_sni_gets_the_fallback_until_one_node_deletes_it_everywhe
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn new_node_gets_the_fallbacks_that_it_needs_and_no_configured_certificate() {
+    let (ca, dir) = (TestCa::new(), tempfile::tempdir().unwrap());
+    let (old, configured) = (ca.issue(&["a.test", "b.test"]), ca.issue(&["c.test"]));
+    let (first, keys) = (unique_host(), dir.path().join("keys"));
+    tidegate_cli::setup::keys::generate(&keys).unwrap();
+    let config = |host: Ipv4Addr, rule: String| {
+        let state = dir.path().join(host.to_string());
+        let addresses = format!("bind_addr: '{host}:9090', peers: ['{first}:9090']");
+        let cluster = format!("node_name: n{}, keys_file: {keys:?}, {addresses}", host.to_bits());
+        format!("state_dir: {state:?}\ncluster: {{ {cluster} }}\n{rule}")
+    };
+    let running = TestNode::start(first, &config(first, rule(first, &[&old, &configured]))).await;
+    let file = format!("cert: {:?}, key: {:?}", configured.cert_file(), configured.key_file());
+    let switched = acme_rule(first, "domains: [a.test, b.test]")
+        .replace("strict_sni", &format!("{file}, strict_sni"));
+    assert_eq!(running.reload(&config(first, switched)).await, ReloadOutcome::Applied);
+
+    let host = unique_host();
+    let joining = acme_rule(host, "domains: [a.test, c.test]").replace("name: web", "name: other");
+    let joined = TestNode::start(host, &config(host, joining.clone())).await;
+    wait_until("the fallback has arrived", async || serves(&joined, &ca, "a.test", &old).await)
+        .await;
+    assert!(!serves(&joined, &ca, "b.test", &old).await);
+    assert!(!serves(&joined, &ca, "c.test", &configured).await);
+
+    // The new node keeps the fallback through a crash without its peer, and through a rename.
+    let state = dir.path().join(host.to_string());
+    let saved = state.join("fallback-certificates.json");
+    let has_chain = || fs::read_to_string(&saved).is_ok_and(|text| text.contains("\"chain\":[\""));
+    wait_until("the fallback is saved", async || has_chain()).await;
+    drop((running, joined));
+    wait_until_released(host, &state).await;
+    let renamed = joining.replace("name: other", "name: renamed");
+    let restarted = TestNode::start(host, &config(host, renamed)).await;
+    assert!(serves(&restarted, &ca, "a.test", &old).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn name_keeps_its_certificate_until_it_has_an_on_demand_one() {
     let (ca, host) = (TestCa::new(), unique_host());
     let [old, issued] = [(); 2].map(|()| ca.issue(&["a.test"]));

@@ -7,7 +7,7 @@ use tidegate_base::common::text::phrases::list_up_to;
 
 use super::Diagnostics;
 use super::lost_barriers::{Barriers, PublicException};
-use crate::plan::public_exceptions::Lifted;
+use crate::plan::public_exceptions::{LiftedProtection, PublicSetting};
 
 /// Maximum number of protected routes that a message names.
 const MAX_LISTED: usize = 8;
@@ -29,12 +29,13 @@ pub(super) fn check(
     }
     for ((route, key), lifted) in by_setting {
         let record = &barriers.records[route];
-        let unnamed = lifted.iter().copied().filter(|lifted| !is_specific(barriers, lifted));
-        let unnamed = unnamed.filter(|lifted| !barriers.lifts_inherited_auth(lifted));
-        let unnamed = distinct(barriers, unnamed);
-        let id = (rule.to_owned(), record.name.clone(), key);
-        let summary = Lifted { count: unnamed.len(), description: describe(barriers, &unnamed) };
-        diagnostics.public_exceptions.insert(id, summary);
+        let setting = PublicSetting {
+            route,
+            name: record.name.clone(),
+            key: key.to_owned(),
+            lifted: lifted.iter().filter_map(|lifted| summarize(barriers, lifted)).collect(),
+        };
+        diagnostics.public_exceptions.entry(rule.to_owned()).or_default().push(setting);
 
         let all = distinct(barriers, lifted.into_iter());
         let message = if all.len() > 1 && !all.iter().all(|lifted| is_specific(barriers, lifted)) {
@@ -51,6 +52,22 @@ pub(super) fn check(
                     and remove it here";
         diagnostics.warn(&format!("{}.{key}", record.path), message, hint);
     }
+}
+
+/// Returns `None` if the protection is only a default. A later protection for some of its requests is
+/// then a further protection.
+fn summarize(barriers: &Barriers<'_>, exception: &PublicException) -> Option<LiftedProtection> {
+    let [winner, protected] = [exception.bypass.winner, exception.bypass.protected]
+        .map(|plan| barriers.route_indexes[plan]);
+    if barriers.lifts_inherited_auth(exception) || barriers.http.routes[protected].is_catch_all() {
+        return None;
+    }
+    Some(LiftedProtection {
+        winner,
+        protected,
+        is_specific: is_specific(barriers, exception),
+        description: describe(barriers, &[exception]),
+    })
 }
 
 /// Omits each of the `exceptions` whose protected route is a part of another protected route.

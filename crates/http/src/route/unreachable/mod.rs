@@ -13,7 +13,7 @@ use std::sync::LazyLock;
 
 pub use bypass::{Bypass, Exceptions, MAX_SEARCH_STEPS, OverlapSearch};
 use path_search::PathSearch;
-pub use shared_requests::shared_requests;
+pub use shared_requests::{RequestSearch, outranking, shared_requests};
 
 use super::{Condition, MatchPlan, PathPattern, PathRegex};
 use crate::uri::path::PathMatching;

@@ -10,7 +10,8 @@ use super::covers;
 use super::path_search::PathSearch;
 use super::shadowed::{WildcardPorts, match_key, overlaps};
 use super::stem_index::StemIndex;
-use crate::route::{HostPattern, MatchPlan};
+use crate::route::{HostPattern, MatchPlan, PathPattern};
+use crate::uri::path::PathMatching;
 
 /// Stands for the methods that no route lists.
 const OTHER_METHOD: &str = "";
@@ -42,6 +43,30 @@ pub fn shared_requests(
         }
     }
     found
+}
+
+/// The routes of `plans` that take precedence over the route at `index`.
+pub fn outranking(plans: &[MatchPlan], index: usize) -> impl Iterator<Item = &MatchPlan> {
+    let others = (0..plans.len()).filter(move |other| precedes(plans, *other, index));
+    others.map(move |other| &plans[other])
+}
+
+/// Searches for requests that meet a combination of matches. The searches share their caches.
+pub struct RequestSearch<'p>(PathSearch<'p>);
+
+impl<'p> RequestSearch<'p> {
+    /// Prepares searches among the plans for this form of the path.
+    pub fn new(matching: PathMatching) -> Self {
+        RequestSearch(PathSearch::new(matching))
+    }
+
+    /// Whether some request matches all `required` plans and no `excluded` plan. The result is also
+    /// true if the plans are too complex to compare.
+    pub fn exists(&mut self, required: &[&'p MatchPlan], excluded: &[&'p MatchPlan]) -> bool {
+        find_request(&mut self.0, required, "/", |request, path| {
+            excluded.iter().copied().find(|plan| matches_all(plan, request, path))
+        })
+    }
 }
 
 /// The routes of one router.
@@ -102,11 +127,7 @@ impl<'p> Side<'p> {
         let hosts = self.hosts_around(request.host.as_ref());
         let mut rivals = hosts.iter().flat_map(|host| self.index.above(host, path));
         let winner = rivals.find(|&rival| {
-            let plan = &self.plans[rival];
-            precedes(self.plans, rival, route)
-                && common_host(plan, request).as_ref() == Some(&request.host)
-                && covers(plan, request)
-                && matches(&plan.path, path)
+            precedes(self.plans, rival, route) && matches_all(&self.plans[rival], request, path)
         });
         winner.map(|winner| &self.plans[winner])
     }
@@ -117,40 +138,62 @@ type Pair<'a, 'p> = [(&'a Side<'p>, usize); 2];
 
 /// Whether both routers select their route of the `pair` for some request.
 fn share_a_request<'p>(search: &mut PathSearch<'p>, pair: Pair<'_, 'p>) -> bool {
-    let [one, other] = pair.map(|(side, route)| &side.plans[route]);
-    let Some(host) = common_host(one, other) else { return false };
-    let mut request = MatchPlan { host, ..shared_conditions(one, other) };
-    let mut methods =
-        one.methods.iter().chain(&other.methods).map(String::as_str).chain([OTHER_METHOD]);
-    methods.any(|method| {
-        request.methods = vec![method.to_owned()];
-        // The request overlaps itself unless the conditions of both routes contradict each other.
-        accepts(one, method)
-            && accepts(other, method)
-            && overlaps(&request, &request)
-            && has_shared_path(search, pair, &request).unwrap_or(true)
+    let required = pair.map(|(side, route)| &side.plans[route]);
+    let [stem, other_stem] = pair.map(|(side, route)| side.stems[route].as_str());
+    // The shorter stem is a prefix of the longer stem, so the longer stem sorts last.
+    find_request(search, &required, stem.max(other_stem), |request, path| {
+        pair.iter().find_map(|(side, route)| side.winner(*route, request, path))
     })
 }
 
-/// Whether both routes of the `pair` are selected for `request` with some path.
-fn has_shared_path<'p>(
+/// Whether some request matches all `required` plans, has a path that starts with `stem`, and is not
+/// excluded. `exclusion` returns a plan that excludes the requests with the given properties and path.
+fn find_request<'p>(
     search: &mut PathSearch<'p>,
-    pair: Pair<'_, 'p>,
-    request: &MatchPlan,
+    required: &[&'p MatchPlan],
+    stem: &str,
+    exclusion: impl Fn(&MatchPlan, &str) -> Option<&'p MatchPlan>,
+) -> bool {
+    let mut request = MatchPlan::default();
+    for plan in required {
+        let Some(host) = common_host(&request, plan) else { return false };
+        request = MatchPlan { host, ..shared_conditions(&request, plan) };
+    }
+    let paths = Vec::from_iter(required.iter().map(|&plan| &plan.path));
+    let listed = required.iter().flat_map(|plan| &plan.methods);
+    listed.map(String::as_str).chain([OTHER_METHOD]).any(|method| {
+        request.methods = vec![method.to_owned()];
+        // The request overlaps itself unless the conditions of the plans contradict each other.
+        required.iter().all(|plan| accepts(plan, method))
+            && overlaps(&request, &request)
+            && has_path(search, stem, &paths, |path| exclusion(&request, path)).unwrap_or(true)
+    })
+}
+
+/// Whether some path starts with `stem`, matches all `required` patterns, and has no `exclusion`.
+fn has_path<'p>(
+    search: &mut PathSearch<'p>,
+    stem: &str,
+    required: &[&'p PathPattern],
+    exclusion: impl Fn(&str) -> Option<&'p MatchPlan>,
 ) -> Result<bool, TooComplex> {
-    let required = pair.map(|(side, route)| &side.plans[route].path);
-    let [stem, other_stem] = pair.map(|(side, route)| side.stems[route].as_str());
     let mut excluded = Vec::new();
-    // The shorter stem is a prefix of the longer stem, so the longer stem sorts last.
-    while let Some(path) = search.find(stem.max(other_stem), &required, &excluded)? {
-        match pair.iter().find_map(|(side, route)| side.winner(*route, request, &path)) {
+    while let Some(path) = search.find(stem, required, &excluded)? {
+        match exclusion(&path) {
             // The search and the route can disagree if the routers use different forms of the path.
-            Some(winner) if excluded.contains(&&winner.path) => return Err(TooComplex),
-            Some(winner) => excluded.push(&winner.path),
+            Some(plan) if excluded.contains(&&plan.path) => return Err(TooComplex),
+            Some(plan) => excluded.push(&plan.path),
             None => return Ok(true),
         }
     }
     Ok(false)
+}
+
+/// Whether `plan` matches all requests with `path` and the other properties of `request`.
+fn matches_all(plan: &MatchPlan, request: &MatchPlan, path: &str) -> bool {
+    common_host(plan, request).as_ref() == Some(&request.host)
+        && covers(plan, request)
+        && matches(&plan.path, path)
 }
 
 /// The hosts that both routes match. The outer `None` means that there are none.

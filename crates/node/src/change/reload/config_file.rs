@@ -8,17 +8,20 @@ use parking_lot::Mutex;
 use tidegate_admin::caller;
 use tidegate_admin::problems::LIST_ERRORS_HINT;
 use tidegate_base::common::events::EventKind;
+use tidegate_base::common::file::ReadFailures;
 use tidegate_base::common::text::first_fault;
 use tidegate_base::common::text::phrases::list_up_to;
+use tidegate_base::common::time;
 use tidegate_config::{ConfigErrors, FileFingerprints, Loaded};
 use tidegate_net::release_free_memory;
 use tokio::task::{JoinError, spawn_blocking};
 
 use super::referenced_files::FileRefresher;
-use super::{LOG_TARGET, PIPE_RELOAD_ERROR, ReloadOutcome, Trigger, log_error_lines};
+use super::{FileSet, LOG_TARGET, PIPE_RELOAD_ERROR, ReloadOutcome, Trigger, log_error_lines};
 use crate::change::activator::PlanActivator;
 use crate::change::check::{Change, ChangeCheck};
 use crate::change::dns_failures::dns_failure;
+use crate::change::edit_checks::{EditChecks, RuleSummary};
 use crate::change::obsolete_overrides::ObsoleteOverrides;
 use crate::change::reload_status::ReloadStatus;
 use crate::change::summary::{ConfigChanges, keys_requiring_restart};
@@ -51,6 +54,7 @@ pub(crate) struct Reloader {
     pub(crate) expiry: Arc<ExpiryMonitor>,
     pub(crate) obsolete_overrides: Arc<ObsoleteOverrides>,
     pub(crate) check: Arc<ChangeCheck>,
+    pub(crate) edit_checks: Arc<EditChecks>,
     pub(crate) activator: Arc<PlanActivator>,
     pub(crate) files: Arc<FileRefresher>,
     /// The files referenced by a rejected configuration. Empty after a successful reload.
@@ -65,7 +69,7 @@ impl Reloader {
         self.preflight.cancel_reload_retry();
         let client = self.reload_status.take_caller();
         self.files.writes.accept_all();
-        let loaded = load(path).await;
+        let loaded = self.load(path).await;
         caller::scope(client, Box::pin(self.finish_reload(path, loaded, Trigger::Requested))).await
     }
 
@@ -78,7 +82,7 @@ impl Reloader {
         if !self.files.are_complete(&config_files) {
             return None;
         }
-        let loaded = load(path).await;
+        let loaded = self.load(path).await;
         let are_references_complete = match &loaded {
             Ok(Ok(loaded)) => self.files.are_complete(&loaded.fingerprints),
             Ok(Err(errors)) => self.files.are_complete(errors.fingerprints()),
@@ -94,6 +98,23 @@ impl Reloader {
         self.reload_status.record_start();
         let reload = Box::pin(self.finish_reload(path, loaded, Trigger::Automatic));
         Some(caller::scope(self.reload_status.take_caller(), reload).await)
+    }
+
+    /// Loads the configuration on another thread, because the control thread must keep serving probes.
+    async fn load(&self, path: &Path) -> LoadResult {
+        let file = path.to_owned();
+        let load = move || {
+            let result = ReadFailures::during(|| tidegate_config::reload(&file).map(Box::new));
+            release_free_memory();
+            result
+        };
+        let (loaded, failures) = spawn_blocking(load).await?;
+        self.set_needs_reread(loaded.is_err() && !failures.is_empty());
+        Ok(loaded)
+    }
+
+    fn set_needs_reread(&self, needs_reread: bool) {
+        self.files.rereads.record(FileSet::Config, needs_reread, time::now());
     }
 
     /// Applies or rejects the result of a load. The caller must hold `reload_lock`.
@@ -135,6 +156,7 @@ impl Reloader {
         *self.rejected_files.lock() =
             if keys_result.is_ok() { FileFingerprints::default() } else { fingerprints };
         if let Err(error) = keys_result {
+            self.set_needs_reread(self.files.rereads.is_pending(FileSet::GossipKeys));
             return self.reject_reload(&format_args!("`cluster.keys_file`: {error}"));
         }
         if let Err(error) = default_dir::follow_boot(&self.node.config.boot_plan, &mut plan) {
@@ -154,7 +176,9 @@ impl Reloader {
                           keep the rules in the file until `tidegate apply` has succeeded";
             return self.reject_reload(&reason);
         }
-        let outcome = match shared.with_active_rules(&plan) {
+        let (combined, failures) = ReadFailures::during(|| shared.with_active_rules(&plan));
+        self.set_needs_reread(combined.is_err() && !failures.is_empty());
+        let outcome = match combined {
             Ok(combined) => Box::pin(self.apply_loaded(combined, &warnings, path)).await,
             Err(errors) => self.reject_reload(&errors),
         };
@@ -195,13 +219,11 @@ impl Reloader {
                 None => tracing::info!(target: LOG_TARGET, "reload: no changes"),
             }
             self.reload_status.record_applied(&plan.digest, changes);
-            // The plan is equivalent, but its source text may differ.
+            // The plan is equivalent, but its source text may differ, and may state other exceptions.
+            self.edit_checks.remember(RuleSummary::of(&plan));
             plan.share_unchanged_rules(&self.node.config.plan());
             self.node.config.set_plan(Arc::new(plan));
             return ReloadOutcome::Unchanged;
-        }
-        if let Err(error) = plan.check_exceptions(&self.node.config.plan()) {
-            return self.reject_reload(&error);
         }
         let checked = self.check.check_change(Change::Reload(&plan)).await;
         let ChangeWarnings { routing, unresolved_names } = match checked {
@@ -312,17 +334,6 @@ impl Reloader {
         self.reload_status.record_rejected(reason);
         ReloadOutcome::Rejected
     }
-}
-
-/// Loads the configuration on another thread, because the control thread must keep serving probes.
-async fn load(path: &Path) -> LoadResult {
-    let file = path.to_owned();
-    let load = move || {
-        let loaded = tidegate_config::reload(&file).map(Box::new);
-        release_free_memory();
-        loaded
-    };
-    spawn_blocking(load).await
 }
 
 fn log_changes(changes: &ConfigChanges) {

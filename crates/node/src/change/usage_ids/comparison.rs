@@ -75,7 +75,7 @@ pub(crate) fn shared_routes(
 }
 
 /// Whether a client can reach both rules at one address.
-pub(super) fn share_an_address(old: &RuleLayout, new: &RuleLayout) -> bool {
+pub(crate) fn share_an_address(old: &RuleLayout, new: &RuleLayout) -> bool {
     let overlaps = |one: &(IpAddr, u16, u16), other: &(IpAddr, u16, u16)| {
         let port = one.1.max(other.1);
         let address = |ip| ListenAddr(SocketAddr::new(ip, port));

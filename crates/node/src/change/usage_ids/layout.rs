@@ -69,7 +69,7 @@ pub(super) fn rule_digest(rule: &RuleLayout) -> u64 {
 }
 
 /// The entries of the rule's router, and the index of the route that each belongs to.
-pub(super) fn router_entries(rule: &RuleLayout) -> (Vec<MatchPlan>, Vec<usize>) {
+pub(crate) fn router_entries(rule: &RuleLayout) -> (Vec<MatchPlan>, Vec<usize>) {
     let matching =
         if rule.decodes_paths { PathMatching::Decoded } else { PathMatching::Normalized };
     let (mut plans, mut routes) = (Vec::new(), Vec::new());

@@ -32,11 +32,11 @@ use std::collections::HashMap;
 use tidegate_base::common::LimitId;
 use tidegate_limits::usage_ids::ListId;
 
-pub(super) use self::comparison::{pair_rules, shared_routes};
+pub(super) use self::comparison::{pair_rules, share_an_address, shared_routes};
 pub(crate) use self::edit::EditCache;
 #[cfg(test)]
 pub(crate) use self::edit::follow_edit;
-pub(super) use self::layout::{describe_match, describe_without_limits};
+pub(super) use self::layout::{describe_match, describe_without_limits, router_entries};
 pub(crate) use self::previous::{PreviousUsage, derived_salt, inherit};
 pub(crate) use self::sync::UsageIdSync;
 

@@ -261,6 +261,7 @@ impl Admin {
             },
         });
         let query_server = Arc::new(QueryServer {
+            fallbacks: serving.fallbacks.clone(),
             collections: features.collections.clone(),
             usage_ids: serving.usage_ids.clone(),
             active_backends: features.active_backends.clone(),

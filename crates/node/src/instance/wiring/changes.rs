@@ -106,6 +106,7 @@ impl Changes {
             gossip_keys: gossip_keys.clone(),
             rejections: Mutex::default(),
             writes: Arc::default(),
+            rereads: Default::default(),
             saved_lists: SavedLists::new(core.node.config.clone()),
         });
         let reloader = Arc::new(Reloader {
@@ -119,6 +120,7 @@ impl Changes {
             check: check.clone(),
             activator: activator.clone(),
             files: files.clone(),
+            edit_checks: serving.edit_checks.clone(),
             rejected_files: Mutex::default(),
         });
         let replicator = stores.shared_config.clone().map(|shared| {
@@ -163,7 +165,7 @@ impl Changes {
 
 fn reloadables(stores: &Stores, serving: &Serving, features: &Features) -> Reloadables {
     Reloadables(vec![
-        Box::new(serving.user_names.clone()),
+        Box::new(serving.edit_checks.clone()),
         Box::new(features.floating_ip_monitor.clone()),
         Box::new(serving.fallbacks.clone()),
         Box::new(features.acme_service.clone()),

@@ -16,6 +16,7 @@ use crate::change::moved_pools::LayoutStore;
 use crate::lifecycle::boot_error::BootError;
 use crate::peers::peer_channels::PeerChannels;
 use crate::services::acme::Acme;
+use crate::services::certificate_fallbacks;
 use crate::services::credentials::CredentialStore;
 use crate::services::discovery::open_watches;
 use crate::services::floating_ips::FloatingIpService;
@@ -39,6 +40,7 @@ pub(crate) struct Stores {
     pub(crate) purge_store: Arc<PurgeStore>,
     pub(crate) maintenance: Arc<Maintenance>,
     pub(crate) floating_ips: Arc<FloatingIpService>,
+    pub(crate) fallback_channel: Option<Arc<Channel>>,
     pub(crate) flow_channel: Option<Arc<Channel>>,
     pub(crate) session_channel: Option<Arc<Channel>>,
     pub(crate) credentials: Arc<CredentialStore>,
@@ -78,6 +80,8 @@ impl Stores {
         let (discovery, discovery_file) = open_watches(plan, deps.resolver.clone());
         let flow_channel = flow_copies::open_channel(plan).map_err(BootError::ReplicationKeys)?;
         let session_channel = sign_in::open_channel(plan).map_err(BootError::ReplicationKeys)?;
+        let fallback_channel =
+            certificate_fallbacks::open_channel(plan).map_err(BootError::ReplicationKeys)?;
         let channels = [
             keys.channel.clone(),
             shared_config.as_ref().map(|shared| shared.channel.clone()),
@@ -87,6 +91,7 @@ impl Stores {
             tails.channel.clone(),
             flow_channel.clone(),
             session_channel.clone(),
+            fallback_channel.clone(),
         ];
         Ok(Stores {
             keys: Arc::new(keys),
@@ -96,6 +101,7 @@ impl Stores {
             purges,
             maintenance: Arc::new(Maintenance::new(plan, name)),
             floating_ips: Arc::new(FloatingIpService::new(plan, name.clone(), deps.events.clone())),
+            fallback_channel,
             flow_channel,
             session_channel,
             credentials: Arc::new(credentials),

@@ -40,6 +40,8 @@ pub(crate) enum PeerQuery {
     },
     /// A request to delete the fallback certificate for this name. The response is whether there was one.
     DeleteFallback(String),
+    /// Whether the node serves any fallback certificate.
+    HasFallbacks,
     /// The sender's latest records for the history of changes.
     NewChanges(Vec<String>),
     /// The differences between the node's history of changes and that of the sender.

@@ -28,4 +28,5 @@ mod waiting;
 
 pub(crate) use self::context::AcmeService;
 pub(crate) use self::diagnosis::has_valid_certificate;
+pub(crate) use self::serving::stored_plans;
 pub(crate) use state::{Acme, RenewError};

@@ -1,12 +1,13 @@
 //! Passes the certificates and challenges of the ACME records to the listeners.
 
-use std::path::PathBuf;
+use std::cmp::Reverse;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustls::sign::CertifiedKey;
 use tidegate_acme::{
-    CertificateError, ChallengeKind, DEFAULT_CERTIFICATE_NAME, Entry, Record, RecordId, RecordKey,
-    SelfSigner, challenge_server_name,
+    CertificateError, ChallengeKind, DEFAULT_CERTIFICATE_NAME, Entry, LoadedCertificate, Record,
+    RecordId, RecordKey, SelfSigner, Store, challenge_server_name,
 };
 use tidegate_base::common::time;
 use tidegate_net::tls::{Certificate, CertificateFiles, ChallengeResponses, ServedPlan};
@@ -82,12 +83,7 @@ impl Acme {
     pub(crate) fn served_plan(&self, name: &str) -> Option<ServedPlan> {
         let (state, any_ca) = (self.state.lock(), RecordKey::certificate("", name));
         let Entry { record, certificate, .. } = state.replica.best(&any_ca, time::unix_ms())?;
-        let path = PathBuf::from(&record.key.directory);
-        let files = CertificateFiles { cert: path.clone(), key: path, ocsp: None };
-        let chain = certificate.as_ref()?.certified_key.cert.clone();
-        let key = record.certificate.as_ref()?.issued.key.expose();
-        let certificate = Arc::new(Certificate::from_der(files, chain, key)?);
-        Some(ServedPlan { server_name: Some(name.to_owned()), certificate })
+        to_served_plan(record, certificate.as_ref()?)
     }
 
     /// Builds the response that the listeners must serve for the record's pending challenge, if
@@ -135,4 +131,29 @@ impl Acme {
         let result = signer.and_then(sign);
         result.inspect_err(|error| tracing::error!(target: LOG_TARGET, %error, "cannot self-sign a certificate")).ok()
     }
+}
+
+/// Like [`Acme::served_plan`], but reads the certificates of all CAs from `state_dir`, newest first.
+pub(crate) fn stored_plans(state_dir: &Path, name: &str) -> Vec<ServedPlan> {
+    let any_ca = RecordKey::certificate("", name);
+    let records = Store::new(state_dir).load_from_other_directories(&any_ca);
+    let mut found = Vec::new();
+    for record in records.into_iter().flatten() {
+        if let Some(stored) = &record.certificate
+            && let Ok(loaded) = LoadedCertificate::parse(name, &stored.issued)
+            && let Some(served) = to_served_plan(&record, &loaded)
+        {
+            found.push((loaded.info.not_before_ms, served));
+        }
+    }
+    found.sort_by_key(|(not_before_ms, _)| Reverse(*not_before_ms));
+    found.into_iter().map(|(_, served)| served).collect()
+}
+
+fn to_served_plan(record: &Record, loaded: &LoadedCertificate) -> Option<ServedPlan> {
+    let path = PathBuf::from(&record.key.directory);
+    let files = CertificateFiles { cert: path.clone(), key: path, ocsp: None };
+    let key = record.certificate.as_ref()?.issued.key.expose();
+    let certificate = Certificate::from_der(files, loaded.certified_key.cert.clone(), key)?;
+    Some(ServedPlan { server_name: record.key.name.clone(), certificate: Arc::new(certificate) })
 }

@@ -4,6 +4,7 @@
 //! The plan always contains the configured certificates. A fallback ranks below them in the
 //! terminator, so its replacement takes over as soon as it is valid, without a timer.
 
+mod peers;
 mod selection;
 mod store;
 mod warnings;
@@ -15,21 +16,25 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tidegate_admin::problems::{Problem, ProblemCode};
 use tidegate_base::common::{RuleName, time};
+use tidegate_cluster::replication::channel::Channel;
 use tidegate_config::Plan;
 use tidegate_net::tls::{ManagedCertificates, ServedPlan};
 use tidegate_proxy::{Rule, RuleSpec, Snapshot};
+use tokio::task::spawn_blocking;
 
+pub(crate) use self::peers::open_channel;
 use self::selection::{AcmeNames, Fallbacks};
-use self::store::FallbackStore;
+use self::store::{CertificatesByRule, FallbackStore, NamesByRule, restore};
 pub(crate) use self::store::{SavedCertificate, load_saved};
-use super::acme::Acme;
+use super::acme::{Acme, stored_plans};
 use super::{
     Drain, Hook, InheritedState, LoadedState, Reload, Reloadable, Service, Startup, Upgrade,
     UpgradeCheck, done,
 };
+use crate::barrier::StartupTopic;
 use crate::change::build::{install_certificates, rules_by_name};
 use crate::listeners::Listeners;
-use crate::state::{ActiveConfig, Tasks};
+use crate::state::{NodeHandles, Tasks};
 use crate::storage::state_file::StateFile;
 
 /// How often to discard the fallbacks that are no longer served, and their private keys.
@@ -37,7 +42,9 @@ const PRUNE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The earlier certificates that the rules still serve.
 pub(crate) struct CertificateFallbacks {
-    config: Arc<ActiveConfig>,
+    node: Arc<NodeHandles>,
+    /// `None` unless the node is in a cluster with keys.
+    channel: Option<Arc<Channel>>,
     acme: Arc<Acme>,
     managed: Arc<ManagedCertificates>,
     /// The lock that serializes reloads.
@@ -45,23 +52,28 @@ pub(crate) struct CertificateFallbacks {
     file: Arc<StateFile<FallbackStore>>,
     /// The rules whose running certificates the new process of an upgrade needs.
     requested_rules: Mutex<Vec<String>>,
+    /// The names whose fallbacks an operator has deleted, and which no peer may supply again.
+    deleted_names: Mutex<HashSet<String>>,
 }
 
 impl CertificateFallbacks {
     pub(crate) fn new(
-        config: Arc<ActiveConfig>,
+        node: Arc<NodeHandles>,
+        channel: Option<Arc<Channel>>,
         acme: Arc<Acme>,
         managed: Arc<ManagedCertificates>,
         listeners: Arc<tokio::sync::Mutex<Listeners>>,
     ) -> Self {
-        let file = FallbackStore::open(config.boot_plan.state_dir.clone());
+        let file = FallbackStore::open(node.config.boot_plan.state_dir.clone());
         CertificateFallbacks {
-            config,
+            node,
+            channel,
             acme,
             managed,
             listeners,
             file,
             requested_rules: Mutex::default(),
+            deleted_names: Mutex::default(),
         }
     }
 
@@ -71,8 +83,12 @@ impl CertificateFallbacks {
         if next.rules.is_empty() {
             return;
         }
-        let running = self.config.snapshot();
+        let running = self.node.config.snapshot();
+        if running.rules.is_empty() {
+            follow_renames(&mut self.file.source().fallbacks.lock(), next);
+        }
         let (mut configured, mut by_rule) = (BTreeMap::new(), BTreeMap::new());
+        let mut acme_names = NamesByRule::new();
         for (old, new) in pair_rules(&running, next.rules.iter().map(|rule| &*rule.plan)) {
             let fallbacks = Vec::from_iter(self.fallbacks_for(old, new).all().cloned());
             if !fallbacks.is_empty() {
@@ -81,16 +97,19 @@ impl CertificateFallbacks {
             if !new.certificate_files().is_empty() {
                 configured.insert(new.name.clone(), new.certificate_files().to_vec());
             }
+            if !new.acme_names.is_empty() {
+                acme_names.insert(new.name.clone(), new.acme_names.clone());
+            }
         }
         install_certificates(next, &by_rule);
-        if self.file.source().replace(configured, by_rule) {
+        if self.file.source().replace(configured, by_rule, acme_names) {
             self.file.mark_changed();
         }
     }
 
     /// Compares the certificates of `next` with the running ones.
     pub(crate) fn change_warnings(&self, next: &Plan) -> Vec<String> {
-        let (running, mut found) = (self.config.snapshot(), Vec::new());
+        let (running, mut found) = (self.node.config.snapshot(), Vec::new());
         for (old, new) in pair_rules(&running, next.rules.iter()) {
             let Some(old) = old else { continue };
             let fallbacks = self.fallbacks_for(Some(old), new);
@@ -112,6 +131,7 @@ impl CertificateFallbacks {
 
     /// Stops serving the fallbacks for `name`, and returns whether there were any.
     pub(crate) async fn delete(&self, name: &str) -> bool {
+        self.deleted_names.lock().insert(name.to_owned());
         let is_named = |served: &ServedPlan| served.server_names().iter().any(|own| own == name);
         if !self.in_use().iter().any(|(_, served)| is_named(served)) {
             return false;
@@ -120,7 +140,7 @@ impl CertificateFallbacks {
         for fallbacks in self.file.source().fallbacks.lock().values_mut() {
             fallbacks.retain(|served| !is_named(served));
         }
-        self.install(&self.config.snapshot());
+        self.install(&self.node.config.snapshot());
         drop(guard);
         // A restart must not bring the certificate back.
         self.file.mark_changed();
@@ -130,7 +150,7 @@ impl CertificateFallbacks {
 
     /// The running rules that had fallbacks at the last installation, with those that remain.
     fn current(&self) -> Vec<(Arc<RuleSpec>, Fallbacks)> {
-        let running = self.config.snapshot();
+        let running = self.node.config.snapshot();
         let names = Vec::from_iter(self.file.source().fallbacks.lock().keys().cloned());
         let rules = names.iter().filter_map(|name| running.rule(name));
         rules.map(|rule| (Arc::clone(&rule.plan), self.fallbacks_for(None, &rule.plan))).collect()
@@ -151,15 +171,30 @@ impl CertificateFallbacks {
         Fallbacks::select(&Vec::from_iter(earlier), new.certificate_files(), &acme, now_ms)
     }
 
-    /// Offers the ACME certificates to the next process, whose file may no longer list their names.
-    fn save_acme_certificates(&self) {
-        for rule in &self.config.snapshot().rules {
-            let issued = self.acme_certificates(&rule.plan);
-            if !issued.is_empty() {
-                self.file.source().add_configured(&rule.plan.name, issued);
-                self.file.mark_changed();
+    /// Offers the ACME certificates of the names that the previous process listed, and that the first
+    /// rules `next` do not list, to the first installation.
+    async fn load_unlisted_certificates(&self, next: &Plan) {
+        let mut unlisted = self.file.source().acme_names.lock().clone();
+        for rule in &next.rules {
+            if let Some(names) = unlisted.get_mut(&rule.name) {
+                let listed: HashSet<_> = rule.acme_names.iter().collect();
+                names.retain(|name| !listed.contains(name));
             }
         }
+        unlisted.retain(|_, names| !names.is_empty());
+        let Some(dir) = self.node.config.boot_plan.state_dir.clone() else { return };
+        if unlisted.is_empty() {
+            return;
+        }
+        let load = move || {
+            let mut found = CertificatesByRule::new();
+            for (rule, names) in unlisted {
+                found
+                    .insert(rule, names.iter().flat_map(|name| stored_plans(&dir, name)).collect());
+            }
+            found
+        };
+        self.file.source().add(spawn_blocking(load).await.unwrap_or_default());
     }
 
     fn acme_certificates(&self, rule: &RuleSpec) -> Vec<ServedPlan> {
@@ -168,7 +203,7 @@ impl CertificateFallbacks {
 
     /// Offers the ACME certificates of the names that `next` no longer lists to the next installation.
     fn keep_unlisted_certificates(&self, next: &Plan) {
-        let running = self.config.snapshot();
+        let running = self.node.config.snapshot();
         for (old, new) in pair_rules(&running, next.rules.iter()) {
             let Some(old) = old else { continue };
             // With `on_demand`, such a name keeps its certificate as an on-demand name.
@@ -196,7 +231,7 @@ async fn prune(fallbacks: Weak<CertificateFallbacks>) {
         if stored != fallbacks.in_use().len()
             && let Ok(_guard) = fallbacks.listeners.try_lock()
         {
-            fallbacks.install(&fallbacks.config.snapshot());
+            fallbacks.install(&fallbacks.node.config.snapshot());
         }
     }
 }
@@ -204,31 +239,43 @@ async fn prune(fallbacks: Weak<CertificateFallbacks>) {
 impl Reloadable for Arc<CertificateFallbacks> {
     /// The hook must run before the ACME service forgets the removed names.
     fn reload<'a>(&'a self, plan: &'a Plan, step: Reload) -> Hook<'a> {
-        if step == Reload::Load {
-            self.keep_unlisted_certificates(plan);
+        if step != Reload::Load {
+            return done();
         }
+        if self.node.config.snapshot().rules.is_empty() && !plan.rules.is_empty() {
+            return Box::pin(self.load_unlisted_certificates(plan));
+        }
+        self.keep_unlisted_certificates(plan);
         done()
     }
 }
 
 impl Service for Arc<CertificateFallbacks> {
     fn start<'a>(&'a self, tasks: &'a Tasks, step: Startup) -> Hook<'a> {
+        if step == Startup::Reachable
+            && let Some(channel) = self.channel.clone()
+        {
+            tasks.spawn("fallback peers", peers::serve(channel, Arc::downgrade(self)));
+        }
         if step == Startup::Complete {
             tasks.spawn("certificate fallbacks", prune(Arc::downgrade(self)));
         }
         done()
     }
 
+    fn startup_topic(&self) -> Option<Arc<dyn StartupTopic>> {
+        Some(Arc::<CertificateFallbacks>::clone(self))
+    }
+
     fn drain<'a>(&'a self, step: Drain) -> Hook<'a> {
         if step == Drain::Closed {
-            self.save_acme_certificates();
             return Box::pin(self.file.flush());
         }
         done()
     }
 
     fn report_loaded(&self, state: &mut LoadedState) {
-        let (loaded, now_ms) = (self.config.snapshot(), time::unix_ms());
+        let (loaded, now_ms) = (self.node.config.snapshot(), time::unix_ms());
         for rule in &loaded.rules {
             let files = rule.plan.certificate_files();
             if files.iter().any(|served| !served.certificate.is_valid_at(now_ms)) {
@@ -248,15 +295,15 @@ impl Service for Arc<CertificateFallbacks> {
         if let Upgrade::Import(state) = step
             && !state.fallback_certificates.is_empty()
         {
-            self.file.source().import(&state.fallback_certificates);
-            self.install(&self.config.snapshot());
+            self.file.source().add(restore(&state.fallback_certificates));
+            self.install(&self.node.config.snapshot());
         }
         done()
     }
 
     fn export(&self, state: &mut InheritedState) {
         state.fallback_certificates = self.file.source().export();
-        let running = self.config.snapshot();
+        let running = self.node.config.snapshot();
         for name in self.requested_rules.lock().iter() {
             let Some(rule) = running.rule(&name.as_str().into()) else { continue };
             for served in
@@ -275,6 +322,17 @@ impl Service for Arc<CertificateFallbacks> {
         let first =
             self.current().iter().flat_map(|(rule, kept)| warnings::kept(rule, kept)).next();
         Vec::from_iter(ProblemCode::FallbackCertificate.report(first))
+    }
+}
+
+/// Offers the `certificates` of the rules that `next` lacks to its TLS rules that have none. Another
+/// process or node may have served them under another name.
+fn follow_renames(certificates: &mut CertificatesByRule, next: &Snapshot) {
+    let names: HashSet<_> = next.rules.iter().map(|rule| &rule.plan.name).collect();
+    let removed = certificates.extract_if(.., |name, _| !names.contains(name));
+    let orphans = Vec::from_iter(removed.flat_map(|(_, certificates)| certificates));
+    for rule in next.rules.iter().filter(|rule| rule.tls.is_some()) {
+        certificates.entry(rule.plan.name.clone()).or_insert_with(|| orphans.clone());
     }
 }
 

@@ -25,6 +25,8 @@ const POLICY: SavePolicy = SavePolicy {
 
 /// The certificates of each rule that has any.
 pub(super) type CertificatesByRule = BTreeMap<RuleName, Vec<ServedPlan>>;
+/// The ACME names of each rule that has any.
+pub(super) type NamesByRule = BTreeMap<RuleName, Vec<String>>;
 
 #[derive(Default)]
 pub(super) struct FallbackStore {
@@ -32,9 +34,13 @@ pub(super) struct FallbackStore {
     pub(super) fallbacks: Mutex<CertificatesByRule>,
     /// The configured certificates, whose files may be replaced while the node is stopped.
     configured: Mutex<CertificatesByRule>,
+    /// Until the first rules are installed, these are the names of the previous process. The ACME
+    /// records have their certificates.
+    pub(super) acme_names: Mutex<NamesByRule>,
 }
 
-/// One certificate with its key. The field names are a storage and wire format.
+/// One certificate with its key. An entry without a chain stands for an ACME name. The field names
+/// are a storage and wire format.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct SavedCertificate {
     rule: String,
@@ -47,43 +53,52 @@ pub(crate) struct SavedCertificate {
 
 /// Reads the certificates that the node last served from the state directory `dir`.
 pub(crate) fn load_saved(dir: &Path) -> CertificatesByRule {
-    let store = FallbackStore::default();
-    store.import(&json::read(dir, &FALLBACK_CERTIFICATES).unwrap_or_default());
-    store.fallbacks.into_inner()
+    restore(&json::read(dir, &FALLBACK_CERTIFICATES).unwrap_or_default())
+}
+
+/// Parses the certificates in `saved`, apart from damaged ones. Each rule in it gets an entry.
+pub(super) fn restore(saved: &[SavedCertificate]) -> CertificatesByRule {
+    let mut by_rule = CertificatesByRule::new();
+    for item in saved {
+        by_rule.entry(item.rule.as_str().into()).or_default().extend(item.restore());
+    }
+    by_rule
 }
 
 impl FallbackStore {
     pub(super) fn open(dir: Option<PathBuf>) -> Arc<StateFile<FallbackStore>> {
         let store = FallbackStore::default();
         if let Some(dir) = &dir {
-            store.import(&json::load(dir, &FALLBACK_CERTIFICATES));
+            let saved: Vec<SavedCertificate> = json::load(dir, &FALLBACK_CERTIFICATES);
+            store.add(restore(&saved));
+            let mut names = store.acme_names.lock();
+            for item in saved.into_iter().filter(|item| item.chain.is_empty()) {
+                names.entry(item.rule.as_str().into()).or_default().extend(item.server_name);
+            }
         }
         StateFile::new(dir, POLICY, store)
     }
 
-    /// Replaces all certificates, and returns whether any have changed.
+    /// Replaces all contents, and returns whether any have changed.
     pub(super) fn replace(
         &self,
         configured: CertificatesByRule,
         fallbacks: CertificatesByRule,
+        acme_names: NamesByRule,
     ) -> bool {
-        let (mut old_configured, mut old_fallbacks) =
-            (self.configured.lock(), self.fallbacks.lock());
-        let has_changed = *old_configured != configured || *old_fallbacks != fallbacks;
-        (*old_configured, *old_fallbacks) = (configured, fallbacks);
-        has_changed
+        let changes = [
+            update(&self.configured, configured),
+            update(&self.fallbacks, fallbacks),
+            update(&self.acme_names, acme_names),
+        ];
+        changes.contains(&true)
     }
 
-    /// Also saves `certificates` for the next process, until the next [`FallbackStore::replace`].
-    pub(super) fn add_configured(&self, rule: &RuleName, certificates: Vec<ServedPlan>) {
-        self.configured.lock().entry(rule.clone()).or_default().extend(certificates);
-    }
-
-    /// Adds the certificates in `saved` to the fallbacks, apart from damaged ones.
-    pub(super) fn import(&self, saved: &[SavedCertificate]) {
+    /// Offers `certificates` to the next installation. The present fallbacks take precedence.
+    pub(super) fn add(&self, certificates: CertificatesByRule) {
         let mut fallbacks = self.fallbacks.lock();
-        for item in saved {
-            fallbacks.entry(item.rule.as_str().into()).or_default().extend(item.restore());
+        for (rule, added) in certificates {
+            fallbacks.entry(rule).or_default().extend(added);
         }
     }
 
@@ -100,6 +115,9 @@ impl StateSource for FallbackStore {
     fn write(&self, dir: &Path) -> io::Result<SaveOutcome> {
         let mut saved = to_saved(&self.configured.lock());
         saved.extend(self.export());
+        for (rule, names) in self.acme_names.lock().iter() {
+            saved.extend(names.iter().map(|name| SavedCertificate::for_acme_name(rule, name)));
+        }
         // The file contains private keys, so it exists only while it is needed.
         json::save_or_remove(dir, &FALLBACK_CERTIFICATES, &saved)
     }
@@ -121,6 +139,16 @@ impl SavedCertificate {
         }
     }
 
+    fn for_acme_name(rule: &RuleName, name: &str) -> SavedCertificate {
+        SavedCertificate {
+            rule: rule.to_string(),
+            server_name: Some(name.to_owned()),
+            path: String::new(),
+            chain: Vec::new(),
+            key: Secret::new(Vec::new()),
+        }
+    }
+
     fn restore(&self) -> Option<ServedPlan> {
         let path = PathBuf::from(&self.path);
         let files = CertificateFiles { cert: path.clone(), key: path, ocsp: None };
@@ -128,6 +156,14 @@ impl SavedCertificate {
         let certificate = Arc::new(Certificate::from_der(files, chain, self.key.expose())?);
         Some(ServedPlan { server_name: self.server_name.clone(), certificate })
     }
+}
+
+/// Stores `value` in `slot`, and returns whether it differs from the previous value.
+fn update<T: PartialEq>(slot: &Mutex<T>, value: T) -> bool {
+    let mut slot = slot.lock();
+    let has_changed = *slot != value;
+    *slot = value;
+    has_changed
 }
 
 fn to_saved(by_rule: &CertificatesByRule) -> Vec<SavedCertificate> {

@@ -18,7 +18,7 @@ use tidegate_config::bundle::WrittenRules;
 
 use self::comparison::{Opening, find_openings};
 use self::pairs::{Pair, Target};
-use crate::change::user_names::renaming_in_rollback;
+use crate::change::edit_checks::renaming_in_rollback;
 
 /// Maximum number of openings that the error describes.
 const MAX_OPENINGS: usize = 5;

@@ -26,7 +26,7 @@ pub const ITEMS: &[Item] = &[
     REVOKED_KEYS_SPARE,
     DISCOVERY,
     JWT_KEYS,
-    USER_PREFIXES,
+    LAST_RULES,
     LISTS,
     ROTATED_KEYS,
     QUIC_SECRET,
@@ -262,9 +262,9 @@ pub const JWT_KEYS: Item = Item {
 };
 
 /// Describes the rules that last ran. A restored node starts with the rules of its backup.
-pub const USER_PREFIXES: Item = Item {
-    name: "user-prefixes.json",
-    contents: "the prefixes of user names",
+pub const LAST_RULES: Item = Item {
+    name: "last-rules.json",
+    contents: "the summary of the last rules",
     scope: Scope::Cluster,
     repair: Repair::Monitor,
     damage: Damage::Discard,

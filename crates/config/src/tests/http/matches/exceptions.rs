@@ -142,54 +142,10 @@ fn route_cannot_add_limits_beyond_the_maximum() {
 }
 
 #[test]
-fn edit_is_rejected_if_an_existing_exception_would_hide_its_protection() {
+fn list_of_everyone_in_several_networks_gets_a_warning_if_it_lifts_a_block() {
     let halves = "access: { allow: [0.0.0.0/1, 128.0.0.0/1] }";
-    let load = |exception: &str, others: &str| {
-        let keys = format!("routes: [{{ match: {{ host: a.test }}, APP, {exception} }}, {others}]");
-        stored(&http_rule(&keys.replace("APP", "backends: ['b:1']"))).plan
-    };
-    let git = "{ match: { path_prefix: /.git }, respond: 403 }";
     let bots = format!("{{ match: {{ {BOTS} }}, respond: 403 }}");
-    let login =
-        "{ match: { path_prefix: /internal }, APP, auth: { forward: 'http://auth.test/' } }";
-    for (exception, before, added, is_rejected) in [
-        (EVERYONE, HIDDEN, git.to_owned(), true),
-        (halves, HIDDEN, git.to_owned(), true),
-        (halves, HIDDEN, bots.clone(), true),
-        ("auth: { enabled: false }", "{ respond: 200 }", login.to_owned(), true),
-        (OFFICE, HIDDEN, git.to_owned(), false),
-        (EVERYONE, HIDDEN, HIDDEN.replace("/admin", "/admin/users"), false),
-        (
-            EVERYONE,
-            HIDDEN,
-            format!("{git}, {}", git.replace("path_", "host: a.test, path_")),
-            false,
-        ),
-    ] {
-        let (running, edited) =
-            (load(exception, before), load(exception, &format!("{before}, {added}")));
-        let error = edited.check_exceptions(&running).err();
-        assert_eq!(error.is_some(), is_rejected, "{exception} {added}: {error:?}");
-        assert!(error.iter().all(|error| error.contains("of routes[2]")), "{error:?}");
-        assert_eq!(running.check_exceptions(&edited), Ok(()));
-    }
-    // The author of a new exception knows the protections.
-    assert_eq!(load(EVERYONE, HIDDEN).check_exceptions(&load(OFFICE, HIDDEN)), Ok(()));
     let [_, warnings] =
         findings(&format!("routes: [{bots}, {{ match: {{ host: a.test }}, APP, {halves} }}]"));
     assert!(warnings.iter().any(|warning| warning.contains("admits everyone")), "{warnings:?}");
-}
-
-#[test]
-fn added_route_that_only_inherits_auth_is_no_further_protection() {
-    let auth = "auth: { forward: 'http://auth.test/' }";
-    let load = |added: &str| {
-        let public = "{ match: { path: /healthz }, APP, auth: { enabled: false } }";
-        let keys = format!("{auth}\nroutes: [{public}, {{ APP }}, {added}]");
-        stored(&http_rule(&keys.replace("APP", "backends: ['b:1']"))).plan
-    };
-    for (setting, is_rejected) in [("name: canary", false), (auth, true)] {
-        let edited = load(&format!("{{ match: {{ query: {{ canary: '1' }} }}, APP, {setting} }}"));
-        assert_eq!(edited.check_exceptions(&load("")).is_err(), is_rejected, "{setting}");
-    }
 }

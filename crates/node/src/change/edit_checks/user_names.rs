@@ -12,13 +12,10 @@ use tidegate_proxy::plan::jwt_plan::{ApiKeySource, JwtPlan};
 
 /// The sources of users in one rule. The field names are a storage format.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct RuleUsers {
+pub(super) struct RuleUsers {
     rule: String,
     listen: Vec<SocketAddr>,
     sources: Vec<SourcePrefix>,
-    /// Whether the rule comes from a revision of the shared configuration.
-    #[serde(default)]
-    pub(super) is_shared: bool,
 }
 
 /// The prefix that one route gives to the users of an issuer or of a set of API keys.
@@ -30,11 +27,6 @@ struct SourcePrefix {
     prefix: String,
     #[serde(skip)]
     is_stated: bool,
-}
-
-/// Checks that `new` renames users of `old` only where it states their `user_prefix`.
-pub(crate) fn check_user_names(old: &Plan, new: &Plan) -> Result<(), String> {
-    check(&users_of(old), &users_of(new))
 }
 
 /// Describes the first renaming that a rollback from `current` to `restored` would cause. A prefix that
@@ -51,7 +43,7 @@ pub(crate) fn renaming_in_rollback(current: &Plan, restored: &Plan) -> Option<St
 }
 
 /// Lists the rules that have JWT, OIDC or API key users.
-pub(crate) fn users_of(plan: &Plan) -> Vec<RuleUsers> {
+pub(super) fn users_of(plan: &Plan) -> Vec<RuleUsers> {
     let mut rules = Vec::new();
     for rule in &plan.rules {
         let Some(http) = &rule.http else { continue };
@@ -63,14 +55,13 @@ pub(crate) fn users_of(plan: &Plan) -> Vec<RuleUsers> {
         }
         if !sources.is_empty() {
             let listen = rule.listen.to_vec();
-            let is_shared = plan.written.has_shared_rules();
-            rules.push(RuleUsers { rule: rule.name.to_string(), listen, sources, is_shared });
+            rules.push(RuleUsers { rule: rule.name.to_string(), listen, sources });
         }
     }
     rules
 }
 
-/// Like [`check_user_names`].
+/// Checks that `new` renames users of `old` only where it states their `user_prefix`.
 pub(super) fn check(old: &[RuleUsers], new: &[RuleUsers]) -> Result<(), String> {
     let Some((rule, renamed, previous)) = first_renaming(old, new) else { return Ok(()) };
     Err(format!(
@@ -190,7 +181,7 @@ mod tests {
             (&one, rule("{ A }, { A, cookie: token }"), None),
             (&one, rule("{ B }"), None),
         ] {
-            let error = check_user_names(&plan(old), &plan(&new)).err();
+            let error = check(&users_of(&plan(old)), &users_of(&plan(&new))).err();
             assert_eq!(error.is_some(), previous.is_some(), "{new}: {error:?}");
             if let Some((error, previous)) = error.zip(previous) {
                 assert!(error.contains(&format!("`user_prefix: \"{previous}\"`")), "{error}");
