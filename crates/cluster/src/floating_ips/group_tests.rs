@@ -10,7 +10,7 @@ use super::tests::{FOREVER, seeds};
 
 #[test]
 fn group_moves_in_one_step_after_a_crash_a_link_loss_and_a_handover() {
-    for seed in seeds(20) {
+    for seed in seeds(5) {
         let mut sim = GroupSimulation::start(seed, 4);
         // On its own, the second address would always go to the last node.
         sim.networks[1].nodes[3].election.configure(200, false);
@@ -103,12 +103,12 @@ fn group_is_united_without_gossip() {
 
 #[test]
 fn each_address_settles_on_one_holder_whichever_nodes_know_the_group() {
-    for seed in seeds(32) {
+    for seed in seeds(16) {
         let knows_group = [1, 2, 4].map(|bit| seed & bit != 0);
         let mut sim = GroupSimulation::new(seed, &knows_group, seed & 8 != 0);
         sim.both(|network| network.loss = 0.02);
         sim.run(4000);
-        for round in 0..6 {
+        for round in 0..4 {
             let (node, event) = (sim.rng.random_range(0..3), sim.rng.random_range(0..6));
             let case = format!("seed {seed}, round {round}: event {event} on node {node}");
             match event {

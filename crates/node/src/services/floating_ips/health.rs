@@ -1,5 +1,6 @@
 //! Derives the node's fitness to hold floating IPs from its readiness, workers and backends.
 
+use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -32,6 +33,23 @@ pub(crate) struct FloatingIpMonitor {
     pub(crate) readiness: Arc<Readiness>,
 }
 
+impl FloatingIpMonitor {
+    /// Gives the driver the state of the pools before its first run. After an upgrade, it would
+    /// otherwise rate this node as ready for a gateway, which a holder of 0.8.0 would hand over.
+    pub(super) fn report_initial_pools(&self) {
+        let addresses = self.addresses();
+        if !addresses.is_empty() {
+            let snapshot = self.node.config.snapshot();
+            let pools = BackendMonitor::default().update(time::now(), &snapshot, &addresses);
+            self.floating_ips.update_inputs(|inputs| inputs.pools = pools);
+        }
+    }
+
+    fn addresses(&self) -> Vec<IpAddr> {
+        self.node.config.plan().floating_ips.iter().map(|ip| ip.address).collect()
+    }
+}
+
 /// Periodically reports this node's fitness and the state of its pools for the elections. Runs
 /// until the node is dropped, and sleeps while no address is configured.
 pub(super) async fn monitor_health(monitor: Weak<FloatingIpMonitor>) {
@@ -62,10 +80,8 @@ pub(super) async fn monitor_health(monitor: Weak<FloatingIpMonitor>) {
         };
         // A node that has become ready must report its backends before it is offered an address.
         if health != previous || time::now() >= next_count {
-            let addresses: Vec<_> =
-                monitor.node.config.plan().floating_ips.iter().map(|ip| ip.address).collect();
             let snapshot = monitor.node.config.snapshot();
-            let mut pools = backends.update(time::now(), &snapshot, &addresses);
+            let mut pools = backends.update(time::now(), &snapshot, &monitor.addresses());
             let lacks_active_backend =
                 snapshot.active_standby_pools().any(|pool| !pool.has_available_backend());
             if lacks_active_backend && !monitor.readiness.may_yield() {
@@ -87,8 +103,11 @@ pub(super) async fn monitor_health(monitor: Weak<FloatingIpMonitor>) {
 fn update_groups(context: &Context, snapshot: &Snapshot) {
     let plans = Arc::clone(&context.inputs.lock().plans);
     let statuses = context.statuses.lock().clone();
-    let networks = statuses.into_iter().filter_map(|(ip, status)| Some((ip, status.network?)));
-    context.elections.set_topology(gateways::topology(snapshot, &plans, &networks.collect()));
+    // Until the driver has looked for an address's network, the guesses would tie too much.
+    if plans.iter().all(|plan| statuses.contains_key(&plan.address)) {
+        let networks = statuses.into_iter().filter_map(|(ip, status)| Some((ip, status.network?)));
+        context.elections.set_topology(gateways::topology(snapshot, &plans, &networks.collect()));
+    }
     let groups = context.elections.groups();
     for (addresses, served) in served_pools::list(snapshot, &groups) {
         for address in addresses {

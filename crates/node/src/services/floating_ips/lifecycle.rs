@@ -27,7 +27,10 @@ impl Service for Arc<FloatingIpMonitor> {
             }
         });
         match step {
-            Startup::Accepting => self.floating_ips.resume(),
+            Startup::Accepting => {
+                self.report_initial_pools();
+                self.floating_ips.resume();
+            }
             Startup::Complete => tasks.spawn("floating IPs", monitor_health(Arc::downgrade(self))),
             _ => {}
         }
