@@ -106,7 +106,7 @@ pub struct Connections {
 pub struct KillResult {
     /// Connections that were closed.
     pub killed: u64,
-    /// Connections that could not be inspected in time and remain open.
+    /// Connections that could not be reached in time and may remain open.
     pub unasked: u64,
 }
 

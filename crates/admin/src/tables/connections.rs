@@ -30,7 +30,9 @@ pub fn render_connections(
         };
     }
     let uninspected = view.nodes.iter().map(|node| (node.node.as_str(), node.answer.unasked));
-    text + &incomplete_results(uninspected, &view.missing)
+    let reason =
+        |count| format!("is busy: {count} of its connections could not be inspected in time");
+    text + &incomplete_results(uninspected, reason, &view.missing)
 }
 
 fn render_table(rows: &[(&NodeResponse<Connections>, &Connection)], width: Width) -> String {
@@ -106,7 +108,9 @@ pub fn render_kill_result(view: &NodeResponses<KillResult>) -> String {
     }
     text.push('\n');
     let uninspected = view.nodes.iter().map(|node| (node.node.as_str(), node.answer.unasked));
-    text += &incomplete_results(uninspected, &view.missing);
+    let reason =
+        |count| format!("could not reach {count} of its connections in time; they may be open");
+    text += &incomplete_results(uninspected, reason, &view.missing);
     text
 }
 
@@ -114,14 +118,13 @@ pub fn render_kill_result(view: &NodeResponses<KillResult>) -> String {
 /// and the number of connections that it could not inspect in time.
 fn incomplete_results<'a>(
     uninspected: impl Iterator<Item = (&'a str, u64)>,
+    reason: impl Fn(u64) -> String,
     missing: &'a [MissingNode],
 ) -> String {
     let mut text = String::new();
     for (node, count) in uninspected {
         if count > 0 {
-            let reason =
-                format!("is busy: {count} of its connections could not be inspected in time");
-            text += &node_note(node, &reason);
+            text += &node_note(node, &reason(count));
         }
     }
     for node in missing {

@@ -146,7 +146,7 @@ fn backend_on_the_node_can_be_admitted_and_cut() {
         node.admit(&syn, backend, false);
         let connection = Connection::accept(client, &listener);
         connection.exchange(1000);
-        node.datapath.cut(&[syn.key], drop).unwrap();
+        node.cut(syn.key);
         assert_eq!(read_error(&connection.client), ErrorKind::ConnectionReset);
         assert_eq!(read_error(&connection.server), ErrorKind::ConnectionReset);
     }

@@ -7,6 +7,7 @@ use crate::flow::{
     BACKEND_FIN_LABEL, BACKEND_RESET_LABEL, CAPTURE_LABEL, CAPTURED_LABELS, CLIENT_FIN_LABEL,
     COPY_LABEL, CUT_LABEL, FLOW_LABEL, Listener, Protocol,
 };
+use crate::segment::CHALLENGE_ACKNOWLEDGMENT;
 
 /// The table that persists while no process runs. All nodes in a network namespace share it.
 pub(super) const SHARED_TABLE: &str = "tidegate";
@@ -214,8 +215,10 @@ fn labeled_rules() -> [Rule; 4] {
     let cut = Rule::new().label(CUT_LABEL).equal(PROTOCOL, &TCP);
     [
         Rule::new().label(CAPTURE_LABEL).jump("captures"),
-        // The node's challenges acknowledge 0, and must pass.
-        cut.masked(TCP_FLAGS, &[RST], &[0]).not_equal(TCP_ACKNOWLEDGMENT, &[0; 4]).reset(),
+        // The node's challenges acknowledge 0 or `CHALLENGE_ACKNOWLEDGMENT`, and must pass.
+        cut.masked(TCP_FLAGS, &[RST], &[0])
+            .any_bit(TCP_ACKNOWLEDGMENT, &(!CHALLENGE_ACKNOWLEDGMENT).to_be_bytes())
+            .reset(),
         // The ACK after both FINs closes the connection.
         Rule::new().label(CLIENT_FIN_LABEL).label(BACKEND_FIN_LABEL).set_events(ALL_EVENTS),
         Rule::new().label(COPY_LABEL).jump("copies"),

@@ -69,6 +69,8 @@ pub trait FlowCarrier: Send + Sync {
     /// them without admitting them again. Returns the number of flows that were created.
     fn import(&self, flows: Vec<FlowCopy>) -> usize;
 
-    /// Deletes the flows of `address` without resetting them, because another node carries them.
-    fn release(&self, address: IpAddr);
+    /// Deletes the flows of `address`, because another node carries them. It resets the connections
+    /// that cannot move. The ends of the `unconfirmed` connections are made to send a segment, which
+    /// the other node resets if it lacks the connection.
+    fn release(&self, address: IpAddr, unconfirmed: Vec<FlowKey>);
 }

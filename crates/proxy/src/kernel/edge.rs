@@ -1,6 +1,6 @@
 //! The engine's access to the kernel. Tests replace the kernel with a model.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -11,7 +11,9 @@ use socket2::{Domain, Socket, Type};
 use tidegate_base::common::time;
 use tidegate_net::datagram;
 use tidegate_net::netlink::Netlink;
-use tidegate_netfilter::{Batch, CreateError, Datapath, FlowCopy, FlowKey, NewFlow, Packet};
+use tidegate_netfilter::{
+    Batch, Capture, CreateError, Datapath, End, FlowCopy, FlowKey, NewFlow, Packet, Signal,
+};
 
 use crate::worker::kernel_link::KernelLink;
 
@@ -43,7 +45,7 @@ pub(super) enum Operation {
     Get,
     /// Deletes the entry silently.
     Remove,
-    /// Resets both ends.
+    /// Makes the kernel reset every further segment of a connection, and deletes other entries.
     Cut,
 }
 
@@ -65,6 +67,9 @@ pub(super) trait Kernel {
         flows: &[FlowCopy],
         timeout: Duration,
     ) -> io::Result<Vec<(FlowKey, CreateError)>>;
+    /// Returns the connections that have an entry.
+    fn capture(&mut self, captures: &[Capture]) -> io::Result<HashSet<FlowKey>>;
+    fn signal(&mut self, flow: &FlowCopy, receiver: End, signal: Signal);
     fn dump(&mut self, each: &mut dyn FnMut(Entry)) -> io::Result<()>;
     /// The source address that the routing table selects for `backend`.
     fn source_for(&self, backend: SocketAddr) -> io::Result<IpAddr>;
@@ -121,6 +126,32 @@ impl Edge {
         Some(entries)
     }
 
+    /// Sends each end its signal, and captures the responses. Returns the connections that have an
+    /// entry, because the others get no signal.
+    pub(super) fn probe(&mut self, probes: &[(Capture, [Option<Signal>; 2])]) -> HashSet<FlowKey> {
+        if probes.is_empty() {
+            return HashSet::new();
+        }
+        self.flush();
+        let result = self.kernel.capture(&Vec::from_iter(probes.iter().map(|(it, _)| *it)));
+        let prepared = self.check("cannot probe connections", result).unwrap_or_default();
+        for (capture, signals) in probes.iter().filter(|(it, _)| prepared.contains(&it.flow.key)) {
+            for (end, signal) in End::BOTH.into_iter().zip(signals) {
+                if let Some(signal) = signal {
+                    self.kernel.signal(&capture.flow, end, *signal);
+                }
+            }
+        }
+        prepared
+    }
+
+    /// Makes both ends of a connection send a segment, without waiting for it.
+    pub(super) fn challenge(&mut self, flow: &FlowCopy) {
+        for end in End::BOTH {
+            self.kernel.signal(flow, end, Signal::Challenge);
+        }
+    }
+
     /// Returns the value of `result`, or reports that `action` has failed.
     pub(super) fn check<T>(&mut self, action: &str, result: io::Result<T>) -> Option<T> {
         result.map_err(|error| self.report_error(action, &error)).ok()
@@ -175,7 +206,7 @@ impl Kernel for Datapath {
         match operation {
             Operation::Get => self.conntrack().get(keys, each),
             Operation::Remove => self.conntrack().remove(keys, each),
-            Operation::Cut => self.cut(keys, each),
+            Operation::Cut => self.conntrack().cut(keys, each),
         }
     }
 
@@ -189,6 +220,14 @@ impl Kernel for Datapath {
         timeout: Duration,
     ) -> io::Result<Vec<(FlowKey, CreateError)>> {
         self.conntrack().restore(flows, timeout)
+    }
+
+    fn capture(&mut self, captures: &[Capture]) -> io::Result<HashSet<FlowKey>> {
+        self.conntrack().capture(captures)
+    }
+
+    fn signal(&mut self, flow: &FlowCopy, receiver: End, signal: Signal) {
+        Datapath::signal(self, flow, receiver, signal);
     }
 
     fn dump(&mut self, each: &mut dyn FnMut(Entry)) -> io::Result<()> {

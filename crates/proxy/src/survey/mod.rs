@@ -69,7 +69,8 @@ pub enum SurveyAim {
 pub struct Surveyed {
     /// The number of matching connections or, for a kill, the number closed.
     pub matched: u64,
-    /// The number of connections that were not reached in time because their worker is busy.
+    /// The number of connections that were not reached in time because their worker is busy, or
+    /// because neither end of a kernel flow has responded to its cut.
     pub unasked: u64,
     /// The first matching connections in the requested order.
     pub connections: Vec<LiveConnection>,
@@ -86,7 +87,7 @@ pub(crate) struct Survey {
 #[derive(Debug, Default)]
 struct SurveyState {
     matched: u64,
-    /// Connections that were polled but reported nothing.
+    /// Connections that were polled but reported nothing, and kills that are not complete.
     unreported: u64,
     /// Keyed by sort key and arrival, so that the last row of the listing comes first.
     rows: BTreeMap<(u64, u64), LiveConnection>,
@@ -130,6 +131,20 @@ impl Survey {
     /// Counts an open connection that reported nothing, so that its match is unknown.
     pub(crate) fn record_missing_report(&self) {
         self.state.lock().unreported += 1;
+    }
+
+    /// Stops counting `count` connections as closed, because their ends have not been reset yet.
+    pub(crate) fn postpone_kills(&self, count: u64) {
+        let mut state = self.state.lock();
+        state.matched = state.matched.saturating_sub(count);
+        state.unreported += count;
+    }
+
+    /// Counts `count` of the postponed connections as closed.
+    pub(crate) fn confirm_kills(&self, count: u64) {
+        let mut state = self.state.lock();
+        state.unreported = state.unreported.saturating_sub(count);
+        state.matched += count;
     }
 
     /// Returns the result. `unreached` is the number of connections that were not reached.

@@ -11,7 +11,7 @@ use std::thread::JoinHandle;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use tidegate_base::common::time;
+use tidegate_base::common::{NodeName, time};
 use tidegate_cluster::replication::channel::Channel;
 use tidegate_proxy::{FlowCarrier, FlowCopy};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -104,7 +104,8 @@ impl Driver {
         let mut roles = self.deps.gate.watch_role();
         loop {
             let role = roles.borrow_and_update().clone();
-            for action in self.machine.poll(time::now(), role) {
+            let actions = self.machine.poll(time::now(), role, || peers(&self.deps.node));
+            for action in actions {
                 self.perform(action);
             }
             has_list.send_replace(self.machine.has_list());
@@ -148,9 +149,9 @@ impl Driver {
             }
             Action::SetAdmitting(is_admitting) => carrier.set_admitting(address, is_admitting),
             Action::Import(flows) => self.import(flows),
-            Action::Release => {
+            Action::Release(unconfirmed) => {
                 carrier.unwatch(address);
-                carrier.release(address);
+                carrier.release(address, unconfirmed);
             }
             Action::OpenGate(tenure) => self.deps.gate.open(tenure),
         }
@@ -180,6 +181,14 @@ impl Driver {
             tracing::info!(target: LOG_TARGET, %address, flows = imported, duration_ms, "kernel flows taken over");
         }
     }
+}
+
+/// Returns the names of the other nodes that are running.
+fn peers(node: &NodeHandles) -> Vec<NodeName> {
+    let Some(cluster) = &node.cluster else { return Vec::new() };
+    let members = cluster.members();
+    let others = members.iter().filter(|it| it.state.is_active() && it.name != node.name);
+    others.map(|member| member.name.clone()).collect()
 }
 
 async fn send(node: &NodeHandles, channel: &Channel, fetch: &Fetch) -> Option<(Response, Bytes)> {

@@ -43,6 +43,15 @@ impl Key {
             protocol: key.protocol,
         }
     }
+
+    /// Returns the complete key of a flow to the floating IP `address`.
+    pub(super) fn expand(&self, address: IpAddr) -> FlowKey {
+        FlowKey {
+            protocol: self.protocol,
+            client: SocketAddr::new(in_family_of(address, self.client), self.client_port),
+            listen: SocketAddr::new(address, self.listen_port),
+        }
+    }
 }
 
 impl Target {
@@ -64,14 +73,11 @@ impl Target {
 
     /// Returns the complete description of the flow from `key` to the floating IP `address`.
     pub(super) fn expand(&self, key: &Key, address: IpAddr, age: Duration) -> FlowCopy {
-        let in_family =
-            |ip: Ipv6Addr| if address.is_ipv4() { ip.to_canonical() } else { ip.into() };
-        let client = SocketAddr::new(in_family(key.client), key.client_port);
-        let listen = SocketAddr::new(address, key.listen_port);
-        let source = if self.preserves_client { client.ip() } else { address };
+        let key = key.expand(address);
+        let source = if self.preserves_client { key.client.ip() } else { address };
         FlowCopy {
-            key: FlowKey { protocol: key.protocol, client, listen },
-            backend: SocketAddr::new(in_family(self.backend), self.backend_port),
+            key,
+            backend: SocketAddr::new(in_family_of(address, self.backend), self.backend_port),
             source: SocketAddr::new(source, self.source_port),
             age,
         }
@@ -92,6 +98,10 @@ impl Clock {
     fn seconds(self, now: Instant) -> i32 {
         now.saturating_duration_since(self.0).as_secs().try_into().unwrap_or(i32::MAX)
     }
+}
+
+fn in_family_of(address: IpAddr, ip: Ipv6Addr) -> IpAddr {
+    if address.is_ipv4() { ip.to_canonical() } else { ip.into() }
 }
 
 fn to_ipv6(ip: IpAddr) -> Ipv6Addr {

@@ -41,6 +41,7 @@ pub(super) struct Follower {
     name: NodeName,
     codec: Codec,
     pub(super) replica: Replica,
+    pub(super) has_inherited_flows: bool,
     holder: Option<NodeName>,
     is_urgent: bool,
     last_id: u64,
@@ -55,6 +56,7 @@ impl Follower {
             name,
             codec,
             replica: Replica::default(),
+            has_inherited_flows: false,
             holder: None,
             is_urgent: false,
             last_id: 0,
@@ -91,6 +93,7 @@ impl Follower {
             node: self.name.to_string(),
             position: self.replica.position(),
             flows: self.replica.len() as u64,
+            has_inherited_flows: self.has_inherited_flows,
         };
         Some(Fetch { id: self.last_id, holder: holder.clone(), request })
     }

@@ -79,6 +79,15 @@ impl FlowList {
         self.flows.is_empty() && self.young.is_empty()
     }
 
+    /// Returns the keys of all flows, whatever their age.
+    pub(super) fn keys(&self) -> impl Iterator<Item = &Key> {
+        self.flows.keys().chain(self.young.keys())
+    }
+
+    pub(super) fn get(&self, key: &Key) -> Option<&Target> {
+        self.flows.get(key).or_else(|| self.young.get(key).map(|(target, _)| target))
+    }
+
     pub(super) fn scope(&self) -> Scope {
         self.scope
     }
@@ -138,7 +147,8 @@ impl FlowList {
         } else {
             self.standbys.remove(&request.node);
         }
-        (Batch { is_first: position.is_none(), next, sequel, status: self.status(now) }, records)
+        let (is_first, status) = (position.is_none(), self.status(now));
+        (Batch { is_first, next, sequel, status, is_recovering: false }, records)
     }
 
     pub(super) fn status(&self, now: Instant) -> CopyStatus {

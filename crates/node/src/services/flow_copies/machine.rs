@@ -7,16 +7,20 @@
 //!    │   └──────────────▶ Holding ◀────────────┘
 //!    └───────────────────────┘ replaced: offers its last flows, and later deletes them
 //! ```
+//!
+//! A new process also offers the flows that it has inherited, for a holder that has no copy.
 
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::NodeName;
-use tidegate_proxy::{FlowChange, FlowCopy};
+use tidegate_proxy::{FlowChange, FlowCopy, FlowKey};
 
 use super::flow::Clock;
 use super::follower::{Fetch, Fetched, Follower, Progress};
 use super::list::{FlowList, Limits, STATUS_LIFETIME, Scope};
+use super::recovery::{Recovery, Step};
+use super::replica::Replica;
 use super::retirement::Retirement;
 use super::wire::{Codec, CopyStatus, Request, Response, Sequel};
 use crate::services::floating_ips::{Role, Tenure};
@@ -26,7 +30,8 @@ const TICK: Duration = Duration::from_millis(100);
 /// Maximum time for which a former holder waits for the handshakes of its last flows. A client
 /// regards its connection as open one round trip before the node does.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(250);
-const HANDSHAKE_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// Replaces [`TICK`] while a takeover waits for handshakes or for inherited flows.
+const FAST_TICK: Duration = Duration::from_millis(5);
 /// Maximum time for which a planned move waits for the previous holder's flows. That node carries
 /// them in the meantime, but new clients wait.
 pub(super) const COLLECTION_TIMEOUT: Duration = Duration::from_secs(1);
@@ -46,8 +51,8 @@ pub(super) enum Action {
     SetAdmitting(bool),
     /// Create these flows in the kernel.
     Import(Box<dyn Iterator<Item = FlowCopy>>),
-    /// End the journal, and delete the flows from the kernel.
-    Release,
+    /// End the journal, and delete the flows from the kernel. The new holder may lack these flows.
+    Release(Vec<FlowKey>),
     /// Let the node add and announce the address in this tenure.
     OpenGate(Tenure),
 }
@@ -61,8 +66,15 @@ pub(super) struct Machine {
     follower: Follower,
     /// The last other holder, and when it was last seen.
     predecessor: Option<(NodeName, Instant)>,
-    /// Exists from a takeover until the flows are deleted.
+    /// Exists from the start or from a takeover until the flows are deleted.
     list: Option<FlowList>,
+    /// Whether `list` has the flows of an earlier process.
+    is_list_inherited: bool,
+    /// Whether this process has yet to see a holder, including itself.
+    is_cold: bool,
+    has_started: bool,
+    /// Set in a tenure that began without a copy.
+    recovery: Option<Recovery>,
     /// Set while the kernel may have flows although this node is not the holder.
     retirement: Option<Retirement>,
     /// Until when a former holder waits for handshakes before its list is final.
@@ -100,6 +112,10 @@ impl Machine {
             follower: Follower::new(now, name, codec),
             predecessor: None,
             list: None,
+            is_list_inherited: false,
+            is_cold: true,
+            has_started: false,
+            recovery: None,
             // An earlier process may have left flows behind.
             retirement: Some(Retirement::default()),
             handshake_deadline: now,
@@ -107,9 +123,20 @@ impl Machine {
         }
     }
 
-    /// Advances the machine. Call it after each input, and at [`Self::next_deadline`].
-    pub(super) fn poll(&mut self, now: Instant, role: Role) -> Vec<Action> {
+    /// Advances the machine. Call it after each input, and at [`Self::next_deadline`]. `peers`
+    /// returns the other nodes that are running.
+    pub(super) fn poll(
+        &mut self,
+        now: Instant,
+        role: Role,
+        peers: impl FnOnce() -> Vec<NodeName>,
+    ) -> Vec<Action> {
         let mut actions = Vec::new();
+        if !std::mem::replace(&mut self.has_started, true) {
+            self.start_list(Scope::Final);
+            self.is_list_inherited = true;
+            return vec![Action::Watch, Action::ReadJournal];
+        }
         self.role = role;
         self.follower.expire(now);
         if self.tenure() != self.role.tenure {
@@ -118,10 +145,13 @@ impl Machine {
         match self.phase {
             Phase::Standby => self.stand_by(now, &mut actions),
             Phase::Collecting { tenure, deadline } if now >= deadline => {
-                self.take_over(now, tenure, &mut actions);
+                self.take_over(now, tenure, peers, &mut actions);
             }
             Phase::Collecting { .. } => {}
-            Phase::Holding(_) => self.list.iter_mut().for_each(|list| list.set_scope(Scope::Old)),
+            Phase::Holding(tenure) => {
+                self.list.iter_mut().for_each(|list| list.set_scope(Scope::Old));
+                self.recover(now, tenure, &mut actions);
+            }
         }
         if now >= self.next_tick {
             self.tick(now, &mut actions);
@@ -150,7 +180,13 @@ impl Machine {
             // The list is from an earlier tenure, and must not replace a newer copy.
             (None, _) | (_, Phase::Collecting { .. }) => (Response::Unavailable, Vec::new()),
             (Some(list), _) => {
-                let (batch, records) = list.respond(now, request);
+                let is_recovering = request.has_inherited_flows
+                    && self
+                        .recovery
+                        .as_mut()
+                        .is_some_and(|it| it.offer(now, request.node.as_str().into()));
+                let (mut batch, records) = list.respond(now, request);
+                batch.is_recovering = is_recovering;
                 (Response::Batch(batch), self.codec.encode(now, &records))
             }
         }
@@ -158,12 +194,20 @@ impl Machine {
 
     /// Handles the result of the [`Action::Fetch`] with this `id`.
     pub(super) fn receive(&mut self, now: Instant, id: u64, fetched: Fetched<'_>) {
+        let must_keep_flows =
+            matches!(&fetched, Some((Response::Batch(it), _)) if it.is_recovering);
         match (self.follower.receive(now, id, fetched), &mut self.phase) {
             (
                 Progress::Failed | Progress::Applied(Sequel::End),
                 Phase::Collecting { deadline, .. },
             ) => *deadline = now,
-            (Progress::Applied(_), Phase::Standby) => {
+            (progress, Phase::Holding(_)) => {
+                self.recovery.iter_mut().for_each(|recovery| recovery.receive(now, progress));
+            }
+            // A final list comes from a node that does not act as the holder yet, or no longer does.
+            (Progress::Applied(sequel), Phase::Standby)
+                if sequel != Sequel::End && !must_keep_flows =>
+            {
                 self.retirement.iter_mut().for_each(|retirement| retirement.confirm(now));
             }
             _ => {}
@@ -201,6 +245,12 @@ impl Machine {
             self.retirement = Some(Retirement::default());
             (self.handshake_deadline, self.next_tick) = (now + HANDSHAKE_TIMEOUT, now);
         }
+        if self.recovery.take().is_some() {
+            // The follower may have a part of a list that is not a holder's.
+            self.follower.follow(now, None, false);
+            self.follower.replica = Replica::default();
+        }
+        self.follower.has_inherited_flows = false;
         let Some(tenure) = self.role.tenure else {
             self.phase = Phase::Standby;
             return;
@@ -221,42 +271,94 @@ impl Machine {
             self.predecessor = Some((holder.clone(), now));
         }
         self.follower.follow(now, if self.role.is_candidate { holder } else { None }, false);
-        // The number of flows that an earlier process has left is unknown.
-        let has_flows = self.list.as_ref().is_none_or(|list| !list.is_empty());
+        self.is_cold &= !self.role.is_held_elsewhere;
+        let has_flows = self.list.as_ref().is_some_and(|list| !list.is_empty());
+        self.follower.has_inherited_flows = has_flows && self.is_list_inherited;
         if self.retirement.take_if(|it| it.is_over(now, &self.role, has_flows)).is_some() {
-            self.list = None;
-            actions.extend([Action::Release, Action::SetAdmitting(true)]);
+            actions.extend([self.release(), Action::SetAdmitting(true)]);
         }
     }
 
-    fn take_over(&mut self, now: Instant, tenure: Tenure, actions: &mut Vec<Action>) {
+    fn take_over(
+        &mut self,
+        now: Instant,
+        tenure: Tenure,
+        peers: impl FnOnce() -> Vec<NodeName>,
+        actions: &mut Vec<Action>,
+    ) {
         self.follower.follow(now, None, false);
-        let replica = std::mem::take(&mut self.follower.replica);
+        let (has_copy, is_leased) = (self.follower.replica.has_whole_list(), self.role.is_leased);
         // A whole list from a later holder supersedes this node's own flows. Without one, they are
         // all that is known, as after a restart of the only node.
-        if self.retirement.take().is_some() && replica.has_whole_list() && !self.role.is_leased {
-            actions.push(Action::Release);
+        if self.retirement.take().is_some() && has_copy && !is_leased {
+            actions.push(self.release());
+        }
+        // A failover must not wait for the node that has failed.
+        let is_cold = std::mem::take(&mut self.is_cold);
+        if !has_copy && !is_leased {
+            self.recovery = Some(Recovery::new(now, if is_cold { peers() } else { Vec::new() }));
         }
         // The new list offers all flows until the next poll. The standbys already have them, and
         // would delete those whose age is unknown.
-        self.list = Some(FlowList::new(self.next_list_id, self.codec.clock, self.limits));
+        self.start_list(Scope::All);
+        (self.phase, self.is_list_inherited) = (Phase::Holding(tenure), false);
+        let replica = std::mem::take(&mut self.follower.replica);
+        actions
+            .extend([Action::Watch, Action::Import(Box::new(replica.into_flows(self.codec, now)))]);
+        if self.recovery.as_ref().is_some_and(Recovery::is_delaying) {
+            self.next_tick = now;
+        } else {
+            actions.extend([Action::SetAdmitting(true), Action::OpenGate(tenure)]);
+        }
+        actions.push(Action::ReadJournal);
+    }
+
+    /// Imports the inherited flows of other nodes, one node at a time.
+    fn recover(&mut self, now: Instant, tenure: Tenure, actions: &mut Vec<Action>) {
+        let (Some(recovery), Some(list)) = (&mut self.recovery, &mut self.list) else { return };
+        let was_delaying = recovery.is_delaying();
+        let step = recovery.poll(now);
+        let peer = if let Step::Fetch(node) = &step { Some(node) } else { None };
+        self.follower.follow(now, peer, true);
+        match step {
+            Step::Idle | Step::Fetch(_) => {}
+            Step::Discard => self.follower.replica = Replica::default(),
+            Step::Import => {
+                let mut replica = std::mem::take(&mut self.follower.replica);
+                // Of two flows with the same addresses, the older one has ended.
+                replica
+                    .retain(|key, new| list.get(key).is_none_or(|old| old.started < new.started));
+                list.set_scope(Scope::All);
+                let flows = Box::new(replica.into_flows(self.codec, now));
+                actions.extend([Action::Import(flows), Action::ReadJournal]);
+            }
+        }
+        if was_delaying && !recovery.is_delaying() {
+            actions.extend([Action::SetAdmitting(true), Action::OpenGate(tenure)]);
+        }
+    }
+
+    fn start_list(&mut self, scope: Scope) {
+        let mut list = FlowList::new(self.next_list_id, self.codec.clock, self.limits);
+        list.set_scope(scope);
+        self.list = Some(list);
         self.next_list_id = self.next_list_id.wrapping_add(1);
-        self.phase = Phase::Holding(tenure);
-        actions.extend([
-            Action::Watch,
-            Action::Import(Box::new(replica.into_flows(self.codec, now))),
-            Action::SetAdmitting(true),
-            Action::OpenGate(tenure),
-            Action::ReadJournal,
-        ]);
+    }
+
+    /// Gives up the list, and compares it with the copy from the later holder.
+    fn release(&mut self) -> Action {
+        let (list, replica) = (self.list.take(), &self.follower.replica);
+        let missing = list.iter().flat_map(FlowList::keys).filter(|key| !replica.contains(key));
+        Action::Release(missing.map(|key| key.expand(self.codec.address)).collect())
     }
 
     fn tick(&mut self, now: Instant, actions: &mut Vec<Action>) {
-        self.next_tick = now + TICK;
+        let is_recovering = self.recovery.as_ref().is_some_and(Recovery::is_busy);
+        self.next_tick = now + if is_recovering { FAST_TICK } else { TICK };
         let Some(list) = &mut self.list else { return };
         if matches!(self.phase, Phase::Standby) && list.scope() == Scope::All {
             if now < self.handshake_deadline {
-                self.next_tick = now + HANDSHAKE_POLL_INTERVAL;
+                self.next_tick = now + FAST_TICK;
                 actions.push(Action::CheckHandshakes);
             } else {
                 list.set_scope(Scope::Final);

@@ -15,6 +15,7 @@ mod flow;
 mod follower;
 mod list;
 mod machine;
+mod recovery;
 mod replica;
 mod retirement;
 mod service;

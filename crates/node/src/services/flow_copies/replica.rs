@@ -33,6 +33,14 @@ impl Replica {
         self.flows.len()
     }
 
+    pub(super) fn contains(&self, key: &Key) -> bool {
+        self.flows.contains_key(key)
+    }
+
+    pub(super) fn retain(&mut self, mut keep: impl FnMut(&Key, &Target) -> bool) {
+        self.flows.retain(|key, entry| keep(key, &entry.target));
+    }
+
     pub(super) fn position(&self) -> Option<Position> {
         self.position
     }

@@ -36,6 +36,9 @@ pub(super) struct Request {
     pub(super) position: Option<Position>,
     /// The number of flows that the sender has.
     pub(super) flows: u64,
+    /// Whether the sender's kernel has flows from an earlier process, which it offers as a list.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_inherited_flows: bool,
 }
 
 /// How much of a list a standby has received.
@@ -64,6 +67,9 @@ pub(super) struct Batch {
     pub(super) next: Position,
     pub(super) sequel: Sequel,
     pub(super) status: CopyStatus,
+    /// Whether the holder has yet to fetch the inherited flows of the request's sender.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_recovering: bool,
 }
 
 /// The state of the transfer after a batch.

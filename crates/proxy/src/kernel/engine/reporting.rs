@@ -11,21 +11,23 @@ use crate::kernel::flow::Flow;
 use crate::outcome::{Level, Outcome, Reason, Side};
 use crate::session_record::{connection_fields, from_micros};
 use crate::stats::Phase;
-use crate::survey::Survey;
 use crate::survey::live_connection::{Activity, ConnectionId, LiveConnection, Protocol};
 use crate::udp::reporting::error_text;
 use crate::udp::table::FlowId;
 use crate::upstream::DialError;
+use crate::worker::kernel_link::SurveyRequest;
 
 const LOG_TARGET: &str = "tidegate::proxy::kernel";
 /// A survey of more flows shows the counters of their last poll, so that it does not delay admission.
 const MAX_REFRESHED_FLOWS: usize = 4096;
 
 impl Engine {
-    /// Lists or kills the flows that match `survey`.
-    pub(in crate::kernel) fn survey(&mut self, survey: &Survey) {
+    /// Lists or kills the flows that match a survey. A kill is complete once the ends are reset.
+    pub(in crate::kernel) fn survey(&mut self, request: SurveyRequest) {
+        let survey = &request.0;
         let may_match = |id: &FlowId| survey.may_match(*id, self.flows[*id].key.client.ip());
-        let ids = Vec::from_iter(self.all_ids().filter(may_match));
+        let is_carried = |id: &FlowId| !self.is_handed_over(&self.flows[*id]);
+        let ids = Vec::from_iter(self.all_ids().filter(may_match).filter(is_carried));
         if ids.len() <= MAX_REFRESHED_FLOWS {
             self.poll_flows(&ids);
         }
@@ -36,8 +38,12 @@ impl Engine {
                 kills.push((id, Outcome::new(Reason::KillCut, Side::Proxy)));
             }
         }
+        let keys = Vec::from_iter(kills.iter().map(|(id, _)| self.flows[*id].key()));
         self.cut(&kills);
         self.flush();
+        // A flow remains if the kernel has rejected its cut.
+        survey.postpone_kills(keys.iter().filter(|key| self.find(key).is_some()).count() as u64);
+        self.await_resets(request, keys);
     }
 
     /// Ends a flow whose entry is gone or closed.

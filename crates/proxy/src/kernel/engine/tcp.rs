@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use tidegate_netfilter::{Event, FlowState, Packet};
+use tidegate_netfilter::{End, Event, FlowCopy, FlowState, Numbers, Packet, Signal};
 
 use super::{Engine, MAX_OPENINGS, OPEN, OPENING, state_of};
 use crate::kernel::edge::{Disposal, Entry, Operation};
@@ -214,8 +214,25 @@ impl Engine {
                 self.complete_attempt(id, AttemptResult::Accepted);
                 self.verify(id, entry.map(|entry| entry.source));
             }
-            Finding::Aborted | Finding::Expired => self.abandon(id, finding == Finding::Expired),
+            Finding::Aborted => self.abandon(id, false),
+            Finding::Expired => {
+                if let Some(entry) = entry {
+                    self.reset_handshake(id, &entry.into());
+                }
+                self.abandon(id, true);
+            }
         }
+    }
+
+    /// Resets the backend of an expired handshake. A client whose ACKs were lost responds to its
+    /// challenge, and draws a reset too. Nothing waits for that, because the source may be forged.
+    fn reset_handshake(&mut self, id: FlowId, flow: &FlowCopy) {
+        if let Some(syn) = self.flows[id].opening.as_ref().and_then(|it| it.packet.as_ref()) {
+            let numbers =
+                Numbers { acknowledgment: syn.sequence().wrapping_add(1), ..Numbers::default() };
+            self.edge.kernel.signal(flow, End::Backend, Signal::Reset(numbers));
+        }
+        self.edge.kernel.signal(flow, End::Client, Signal::Challenge);
     }
 
     fn start_attempt(&mut self, id: FlowId, backend: SocketAddr, timeout: Duration) {

@@ -12,6 +12,7 @@ use tidegate_base::common::BackendSocket;
 use tidegate_net::socket_registry::Transport;
 use tidegate_netfilter::{FlowKey, FlowState, Protocol};
 
+use super::closing::Closings;
 use super::upkeep::{ESTABLISHED_TIMEOUT, EXTENDED_TIMEOUT, start_tag};
 use super::{Engine, OPENING};
 use crate::copies::{self, FlowChange, FlowCopy, SourceAddresses};
@@ -84,12 +85,33 @@ impl Engine {
         created
     }
 
-    /// Deletes the flows of `address` silently, because another node carries them.
-    pub(in crate::kernel) fn release(&mut self, address: IpAddr) {
-        let moved = Outcome::new(Reason::Moved, Side::Proxy);
-        let flows = Vec::from_iter(self.ids_of(address).map(|id| (id, moved)));
-        self.end_flows(&flows, Operation::Remove);
+    /// Ends the flows of `address`, which another node now holds. That node may lack the
+    /// `unconfirmed` flows.
+    pub(in crate::kernel) fn release(&mut self, address: IpAddr, unconfirmed: &[copies::FlowKey]) {
+        // The responses reach the holder, which forwards them or resets their senders.
+        for key in unconfirmed {
+            if let Some(id) = self.find(&kernel_key(*key))
+                && let Some(connection) = self.flows[id].connection()
+            {
+                self.edge.challenge(&connection);
+            }
+        }
+        self.end_moved_flows(&Vec::from_iter(self.ids_of(address)));
         self.flush();
+    }
+
+    /// Deletes flows whose address has moved, and resets those that cannot follow it.
+    pub(super) fn end_moved_flows(&mut self, ids: &[FlowId]) {
+        let moved = ids.iter().map(|id| (*id, Outcome::new(Reason::Moved, Side::Proxy)));
+        let (bound, movable): (Vec<_>, Vec<_>) =
+            moved.partition(|(id, _)| self.flows[*id].is_bound_to_node());
+        self.cut(&bound);
+        self.end_flows(&movable, Operation::Remove);
+    }
+
+    /// Whether another node may carry the flow by now, so that this node must not end it.
+    pub(super) fn is_handed_over(&self, flow: &Flow) -> bool {
+        self.paused.contains(&flow.key.listener.ip()) && !flow.is_bound_to_node()
     }
 
     /// Stops following all flows, which stay in the kernel. A client that is still waiting
@@ -101,6 +123,7 @@ impl Engine {
             self.forget(id);
         }
         self.journals = journals;
+        self.closings = Closings::default();
         self.flush();
     }
 
@@ -176,6 +199,9 @@ impl Engine {
     }
 
     fn import_with_timeout(&mut self, copies: &[&FlowCopy], timeout: Duration) -> usize {
+        if copies.is_empty() {
+            return 0;
+        }
         let entries = Vec::from_iter(copies.iter().map(|copy| tidegate_netfilter::FlowCopy {
             key: kernel_key(copy.key),
             backend: copy.backend,
@@ -194,6 +220,13 @@ impl Engine {
                 self.forget(id);
             }
         }
+        // The kernel has just removed any expired entries with these addresses. Their events must be
+        // read now, or they would end the imported flows.
+        let mut batch = self.receive();
+        for event in batch.events.drain(..) {
+            self.handle_event(event);
+        }
+        self.handle_segments(&batch.segments);
         let (mut cuts, mut created) = (Vec::new(), 0);
         for (entry, copy) in entries.iter().zip(copies) {
             if !failed.contains(&entry.key)
@@ -204,6 +237,7 @@ impl Engine {
             }
         }
         self.cut(&cuts);
+        self.handle_packets(&mut batch);
         created
     }
 

@@ -2,6 +2,7 @@
 
 mod any_order;
 mod forged;
+mod liveness;
 mod model;
 mod tcp;
 mod transfer;
@@ -25,7 +26,7 @@ use tidegate_limits::{
 use tidegate_net::{Resolver, TcpOptions};
 use tidegate_netfilter::{Ending, FlowKey, Protocol};
 use tokio::runtime::{self, Runtime};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 use self::model::Model;
 use super::engine::Engine;
@@ -33,6 +34,7 @@ use crate::access_log::tap::{Subscription, Tap, TapFilter};
 use crate::outcome::Reason;
 use crate::plan::{Forwarding, RuleSpec, UdpPlan};
 use crate::rule::{Rule, Snapshot};
+use crate::survey::{ConnectionFilter, Survey, SurveyAim, Surveyed};
 use crate::upstream::{BackendPlan, Pool, PoolDeps, PoolPlan};
 use crate::worker::context::WorkerContext;
 use crate::worker::kernel_link::KernelLink;
@@ -127,6 +129,17 @@ impl Bench {
     fn close(&mut self, key: FlowKey, ending: Ending) {
         self.kernel().close(key, ending);
         self.turn();
+    }
+
+    /// Runs a survey until the engine has completed it.
+    fn survey(&mut self, filter: ConnectionFilter, aim: SurveyAim) -> Surveyed {
+        let (survey, (done, mut finished)) =
+            (Arc::new(Survey::new(filter, aim)), oneshot::channel());
+        self.engine.survey((Arc::clone(&survey), done));
+        while finished.try_recv() == Err(oneshot::error::TryRecvError::Empty) {
+            self.wait(SECOND / 10);
+        }
+        survey.finish(0)
     }
 
     fn backend_of(&self, key: FlowKey) -> Option<SocketAddr> {

@@ -1,7 +1,7 @@
 //! TCP flows from their SYN to their end.
 
 use super::*;
-use crate::survey::{ConnectionFilter, ConnectionOrder, Survey, SurveyAim};
+use crate::survey::ConnectionOrder;
 use crate::upstream::QueuePlan;
 
 #[test]
@@ -146,14 +146,10 @@ fn bans_drains_and_kills_cut_their_flows() {
 
     bench.kernel().transfer(tcp(3, 1), 7, 0);
     let listing =
-        Survey::new(ConnectionFilter::default(), SurveyAim::List(ConnectionOrder::Bytes, 9));
-    bench.engine.survey(&listing);
-    let [row] = &listing.finish(0).connections[..] else { panic!("one flow is left") };
+        bench.survey(ConnectionFilter::default(), SurveyAim::List(ConnectionOrder::Bytes, 9));
+    let [row] = &listing.connections[..] else { panic!("one flow is left") };
     assert!(row.is_kernel && row.up == 7, "{row:?}");
-    bench.engine.survey(&Survey::new(
-        ConnectionFilter { id: Some(row.id), ..Default::default() },
-        SurveyAim::Kill,
-    ));
+    bench.survey(ConnectionFilter { id: Some(row.id), ..Default::default() }, SurveyAim::Kill);
     assert_eq!(bench.reasons(), ["kill_cut"]);
     assert_eq!(bench.kernel().resets, [1, 2, 3].map(|client| tcp(client, 1)));
     bench.assert_nothing_is_held();

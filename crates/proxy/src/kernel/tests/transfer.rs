@@ -2,6 +2,8 @@
 
 use std::collections::HashSet;
 
+use tidegate_netfilter::{End, Event, Signal};
+
 use super::*;
 use crate::copies::{FlowChange, FlowCopy, SourceAddresses};
 
@@ -9,6 +11,13 @@ fn capped_rule() -> RuleSpec {
     let mut spec = tcp_rule();
     spec.caps.total = limit(2);
     spec
+}
+
+/// Makes the listener a floating IP on the network of the backends, and returns it.
+fn float_listener(bench: &mut Bench) -> std::net::IpAddr {
+    let address = SocketAddr::from(LISTENER).ip();
+    bench.engine.set_sources(SourceAddresses::new(&[address], &["10.0.0.1/24".parse().unwrap()]));
+    address
 }
 
 fn opened(changes: Vec<FlowChange>) -> Vec<FlowCopy> {
@@ -56,7 +65,7 @@ fn flows_move_to_another_node_without_resets() {
     assert_eq!(standby.verdict(tcp(3, 1)), Some(Reason::RuleCap));
     assert_eq!(standby.slots(), [1, 1]);
 
-    holder.engine.release(address);
+    holder.engine.release(address, &[]);
     assert_eq!(holder.reasons(), ["moved"; 2]);
     assert!(matches!(
         holder.engine.take_changes(address)[..],
@@ -70,11 +79,51 @@ fn flows_move_to_another_node_without_resets() {
 #[test]
 fn former_holder_never_resets_the_flows_of_an_address_that_it_lacks() {
     let mut bench = Bench::new(RuleSpec { idle_timeout: 2 * SECOND, ..tcp_rule() });
-    bench.engine.set_sources(SourceAddresses::new(&[SocketAddr::from(LISTENER).ip()], &[]));
+    float_listener(&mut bench);
     bench.connect(tcp(1, 1)).unwrap();
     bench.wait(15 * SECOND);
     assert_eq!(bench.reasons(), ["moved"]);
     assert!(bench.kernel().resets.is_empty());
+}
+
+#[test]
+fn former_holder_leaves_cuts_to_the_new_holder() {
+    let mut bench = Bench::new(tcp_rule());
+    let address = float_listener(&mut bench);
+    bench.connect(tcp(1, 1)).unwrap();
+    bench.engine.set_admitting(address, false);
+    bench.bans.publish(Bans::new([("192.0.2.1/32".parse().unwrap(), true)]));
+    bench.engine.check_cuts(bench.now);
+    assert_eq!(bench.survey(ConnectionFilter::default(), SurveyAim::Kill).matched, 0);
+    assert!(bench.lines().is_empty() && bench.kernel().signals.is_empty());
+}
+
+#[test]
+fn move_resets_the_flows_that_it_cannot_carry() {
+    let mut bench = Bench::new(tcp_rule());
+    // The backend sees the node's own address.
+    bench.connect(tcp(1, 1)).unwrap();
+    let address = float_listener(&mut bench);
+    let _ = [2, 3].map(|client| bench.connect(tcp(client, 1)));
+    bench.engine.watch(address);
+    let unconfirmed = opened(bench.engine.take_changes(address))[1].key;
+    bench.engine.release(address, &[unconfirmed]);
+    assert_eq!(bench.reasons(), ["moved"; 3]);
+    assert_eq!(bench.kernel().resets, [tcp(1, 1)]);
+    assert_eq!(bench.kernel().signals, End::BOTH.map(|end| (end, Signal::Challenge)).repeat(2));
+}
+
+#[test]
+fn removal_of_an_expired_entry_does_not_end_the_flow_that_replaces_it() {
+    let [mut holder, mut standby] = [(); 2].map(|()| Bench::new(tcp_rule()));
+    let address = float_listener(&mut holder);
+    holder.connect(tcp(1, 1)).unwrap();
+    holder.engine.watch(address);
+    let expired = holder.kernel().entries[&tcp(1, 1)];
+    standby.kernel().events_during_import = vec![Event::Ended(expired)];
+    assert_eq!(standby.engine.import(&opened(holder.engine.take_changes(address))), 1);
+    standby.wait(2 * SECOND);
+    assert!(standby.lines().is_empty() && !standby.engine.is_empty());
 }
 
 #[test]

@@ -190,6 +190,43 @@ fn holder_keeps_its_flows_through_an_outage_in_which_no_node_takes_over() {
 }
 
 #[test]
+fn flows_survive_a_restart_of_all_nodes_whichever_node_is_elected() {
+    for (mut world, elected) in converged_worlds(6).zip((0..3).cycle()) {
+        let expected = world.hosts[0].kernel.clone();
+        world.stop_all();
+        (0..3).for_each(|index| world.start(index));
+        world.run(1000);
+        world.elect(elected, false);
+        world.run(500);
+        assert_eq!(*flows_at_takeover(&world, elected), expected);
+        world.run(CONVERGENCE);
+        for (index, host) in world.hosts.iter().enumerate() {
+            assert!(host.unconfirmed.is_empty() && host.kernel.is_empty() == (index != elected));
+        }
+    }
+}
+
+#[test]
+fn holder_fetches_the_flows_of_a_node_that_starts_late() {
+    for (mut world, is_too_late) in converged_worlds(4).zip([false, true].into_iter().cycle()) {
+        let inherited = world.hosts[0].kernel.clone();
+        world.stop_all();
+        (1..3).for_each(|index| world.start(index));
+        world.elect(1, false);
+        world.run(if is_too_late { MAX_COPY_AGE.as_millis() as u64 + 100 } else { 3000 });
+        assert!(flows_at_takeover(&world, 1).is_empty());
+        world.start(0);
+        world.run(CONVERGENCE);
+        assert!(world.hosts[0].kernel.is_empty());
+        if is_too_late {
+            assert_eq!(world.hosts[0].unconfirmed.len(), inherited.len());
+        } else {
+            assert_eq!(world.hosts[1].kernel, inherited);
+        }
+    }
+}
+
+#[test]
 fn loser_of_a_partition_gives_up_its_flows_and_copies_those_of_the_winner() {
     for mut world in converged_worlds(10) {
         world.claim(1, false);

@@ -33,6 +33,8 @@ pub(super) struct Host {
     pub(super) has_handshakes: bool,
     /// When the gate last opened, and the flows that the kernel had then.
     pub(super) opening: Option<(Instant, Kernel)>,
+    /// The released flows that the new holder was not known to have.
+    pub(super) unconfirmed: Vec<FlowKey>,
     journal: Option<Vec<FlowChange>>,
 }
 
@@ -67,6 +69,7 @@ impl World {
             is_admitting: true,
             has_handshakes: false,
             opening: None,
+            unconfirmed: Vec::new(),
             journal: None,
         };
         let mut world = World {
@@ -96,6 +99,13 @@ impl World {
             Message::Request { from, .. } => *from != index,
             Message::Response { .. } => *to != index,
         });
+    }
+
+    /// Stops all processes, after which no host has the address.
+    pub(super) fn stop_all(&mut self) {
+        for host in &mut self.hosts {
+            (host.machine, host.role) = (None, Role { is_candidate: true, ..Role::default() });
+        }
     }
 
     /// Elects `holder`, and lets all hosts know immediately.
@@ -179,7 +189,11 @@ impl World {
     fn poll(&mut self, index: usize) {
         let host = &mut self.hosts[index];
         let Some(machine) = &mut host.machine else { return };
-        for action in machine.poll(self.now, host.role.clone()) {
+        let peers = || {
+            let others = NAMES.iter().filter(|name| **name != NAMES[index]);
+            others.map(|name| NodeName::from(*name)).collect()
+        };
+        for action in machine.poll(self.now, host.role.clone(), peers) {
             self.perform(index, action);
         }
     }
@@ -210,7 +224,8 @@ impl World {
             Action::Import(flows) => {
                 flows.for_each(|flow| host.insert(FlowCopy { age: Duration::ZERO, ..flow }));
             }
-            Action::Release => {
+            Action::Release(unconfirmed) => {
+                host.unconfirmed.extend(unconfirmed);
                 assert!(!host.role.is_leased, "the host would reset the released flows");
                 (host.kernel, host.journal) = (Kernel::new(), None);
             }

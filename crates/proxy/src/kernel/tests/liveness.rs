@@ -1,0 +1,103 @@
+//! Keepalive probes, and the resets at the end of a flow.
+
+use tidegate_netfilter::{End, Signal};
+
+use super::model::numbers_of;
+use super::*;
+
+/// `idle` + `interval` * `count` of the default settings.
+const DEAD_TIME: Duration = Duration::from_secs(120);
+/// Covers the poll interval, and the wait for the node's own connection to the backend.
+const MARGIN: Duration = Duration::from_secs(8);
+
+/// Returns a bench with one idle connection.
+fn connected(idle_timeout: Duration) -> Bench {
+    let mut bench = Bench::new(RuleSpec { idle_timeout, ..tcp_rule() });
+    bench.connect(tcp(1, 1)).unwrap();
+    bench.wait(2 * SECOND);
+    bench
+}
+
+fn has_reset(bench: &Bench, end: End) -> bool {
+    bench.kernel().signals.contains(&(end, Signal::Reset(numbers_of(end))))
+}
+
+#[test]
+fn dead_end_is_noticed_by_the_keepalive_settings() {
+    for (dead, reason) in [(End::Client, "client_lost"), (End::Backend, "upstream_lost")] {
+        for is_retransmitting in [false, true] {
+            let mut bench = connected(Duration::ZERO);
+            bench.kernel().is_dead[dead as usize] = true;
+            for _ in 0..23 {
+                if is_retransmitting {
+                    bench.kernel().count_segment(tcp(1, 1), dead.other());
+                }
+                bench.wait(DEAD_TIME / 24);
+            }
+            assert!(bench.lines().is_empty());
+            bench.wait(MARGIN);
+            assert_eq!(bench.reasons(), [reason]);
+            assert!(has_reset(&bench, dead.other()));
+            bench.assert_nothing_is_held();
+        }
+    }
+}
+
+#[test]
+fn live_connection_lasts_until_its_idle_timeout_behind_any_firewall() {
+    for drops_challenges in [[false, false], [true, false], [false, true], [true, true]] {
+        let mut bench = connected(3 * DEAD_TIME);
+        bench.kernel().drops_challenges = drops_challenges;
+        bench.kernel().accepts_node = true;
+        bench.wait(3 * DEAD_TIME - MARGIN);
+        assert!(bench.lines().is_empty(), "{drops_challenges:?}");
+        bench.wait(MARGIN);
+        assert_eq!(bench.reasons(), ["idle_timeout"], "{drops_challenges:?}");
+    }
+}
+
+#[test]
+fn flow_with_two_dead_ends_is_cut() {
+    let mut bench = connected(Duration::ZERO);
+    bench.kernel().is_dead = [true; 2];
+    bench.wait(DEAD_TIME + MARGIN);
+    assert_eq!(bench.reasons(), ["upstream_lost"]);
+}
+
+#[test]
+fn kill_counts_a_connection_only_once_its_ends_are_reset() {
+    for (drops_challenges, expected) in
+        [([true, false], (1, 0)), ([false, true], (1, 0)), ([true, true], (0, 1))]
+    {
+        let mut bench = connected(Duration::ZERO);
+        bench.kernel().drops_challenges = drops_challenges;
+        let result = bench.survey(ConnectionFilter::default(), SurveyAim::Kill);
+        assert_eq!((result.matched, result.unasked), expected);
+        for end in End::BOTH {
+            assert_eq!(has_reset(&bench, end), !drops_challenges[end.other() as usize]);
+        }
+        // The challenges continue after the command.
+        bench.kernel().drops_challenges = [false; 2];
+        bench.wait(2 * SECOND);
+        assert!(!bench.engine.is_closing());
+    }
+}
+
+#[test]
+fn ends_of_a_lost_entry_and_of_an_expired_handshake_are_reset() {
+    let mut bench = connected(Duration::ZERO);
+    bench.kernel().delete(tcp(1, 1));
+    bench.wait(SECOND);
+    assert_eq!(bench.reasons(), ["flow_lost"]);
+    assert!(has_reset(&bench, End::Backend));
+
+    bench.kernel().signals.clear();
+    bench.forge(tcp(2, 1));
+    bench.wait(5 * SECOND);
+    assert_eq!(bench.reasons(), ["client_gone"]);
+    let signals = bench.kernel().signals.clone();
+    assert!(matches!(
+        signals[..],
+        [(End::Backend, Signal::Reset(_)), (End::Client, Signal::Challenge)]
+    ));
+}
