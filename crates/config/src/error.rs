@@ -3,6 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use tidegate_base::common::file::is_transient;
 use tidegate_base::common::text::printable;
 
 use crate::watch::fingerprints::FileFingerprints;
@@ -23,6 +24,10 @@ pub struct ConfigError {
     /// How to fix the error, in the imperative.
     pub hint: String,
 }
+
+/// The hint for a read error that is unrelated to the file.
+pub(crate) const TRANSIENT_HINT: &str =
+    "check the file descriptors and memory of the host; a running node retries automatically";
 
 /// Maximum number of errors printed, to avoid flooding the log.
 pub(crate) const MAX_PRINTED: usize = 200;
@@ -159,6 +164,7 @@ impl Problem {
             std::io::ErrorKind::FileTooLarge => {
                 "check that it is the right file, or make it smaller"
             }
+            _ if is_transient(error) => TRANSIENT_HINT,
             _ => "write the path of a readable file, relative to this file",
         }
     }

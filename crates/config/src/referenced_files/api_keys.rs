@@ -5,8 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use tidegate_base::auth::api_keys::{ApiKeys, InvalidFile, InvalidLine, is_misleading_claim};
-use tidegate_base::common::file::FileExpiry;
-use tidegate_base::common::file::open;
+use tidegate_base::common::file::{FileExpiry, ReadFailures, open};
 use tidegate_proxy::plan::jwt_plan::ApiKeyFile;
 
 use crate::error::{Problem, quote};
@@ -28,6 +27,7 @@ pub(super) fn read(
     current: Option<&Arc<ApiKeyFile>>,
 ) -> Result<Arc<ApiKeyFile>, RejectedKeys> {
     let result = read_unless_unchanged(path, current).map_err(|error| {
+        ReadFailures::record(path, &error);
         let hint = match error.kind() {
             ErrorKind::InvalidData => "save it as CSV in UTF-8",
             ErrorKind::NotFound => "create it with `tidegate api-keys add USER --file FILE`",

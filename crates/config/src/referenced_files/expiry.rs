@@ -33,7 +33,8 @@ impl Plan {
     }
 
     /// Whether the credentials of a file have expired or are about to expire.
-    pub fn has_expiring_credentials(&self) -> bool {
+    #[cfg(test)]
+    pub(super) fn has_expiring_credentials(&self) -> bool {
         !self.expiring_credentials().is_empty()
     }
 

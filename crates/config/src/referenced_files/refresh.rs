@@ -1,10 +1,10 @@
 //! Reads the files of a running plan again.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use tidegate_base::common::file::FileExpiry;
+use tidegate_base::common::file::{FileExpiry, ReadFailures};
 use tidegate_base::common::time;
 use tidegate_net::tls::MaterialError;
 
@@ -14,6 +14,7 @@ use super::material::{Material, update_material};
 use super::network_uses::update_networks;
 use super::saved_copies::Originals;
 use super::{FileCache, emptied, file_error, reload};
+use crate::error::{Problem, TRANSIENT_HINT};
 use crate::plan::Plan;
 use crate::plan::digest::with_files;
 use crate::watch::fingerprints::FileFingerprints;
@@ -28,12 +29,14 @@ pub struct Refresh {
     pub plan: Plan,
     /// The groups in which some content has changed.
     pub changed: Vec<FileKind>,
-    /// One error for each unusable file, ordered by group.
+    /// One error for each unusable file, ordered by group, and a last one for all transient errors.
     pub errors: Vec<FileError>,
+    /// Whether a file could not be read, so that another refresh may succeed although no file changes.
+    pub has_unread_files: bool,
 }
 
 /// The findings of a [`WriteMonitor`] about the files of an automatic refresh.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Writes {
     incomplete: BTreeSet<PathBuf>,
     in_place: BTreeSet<PathBuf>,
@@ -42,9 +45,9 @@ struct Writes {
 impl Plan {
     /// Reads the referenced files again. An unusable file keeps its previous content and does not
     /// hold back the others, which may contain revocations. The credentials in such a file expire after a
-    /// grace period.
+    /// grace period. A transient error, such as a lack of file descriptors, makes no file unusable.
     pub fn refresh_files(&self) -> Refresh {
-        self.refresh(&ALL_KINDS, GRACE, &Writes::default())
+        self.refresh_readable(&Writes::default())
     }
 
     /// Like [`Plan::refresh_files`], but a file that is being written keeps its previous content, and
@@ -55,7 +58,7 @@ impl Plan {
             Writes { incomplete: writes.incomplete(time::now(), &files), ..Writes::default() };
         loop {
             seen.in_place = writes.written_in_place();
-            let refresh = self.refresh(&ALL_KINDS, GRACE, &seen);
+            let refresh = self.refresh_readable(&seen);
             // A writer may have started during the refresh.
             let incomplete = writes.incomplete(time::now(), &files);
             if incomplete.is_subset(&seen.incomplete) && writes.written_in_place() == seen.in_place
@@ -66,9 +69,32 @@ impl Plan {
         }
     }
 
+    /// Refreshes all files but those with a transient error, which are skipped like incomplete ones.
+    fn refresh_readable(&self, writes: &Writes) -> Refresh {
+        let (mut writes, mut unread) = (writes.clone(), BTreeMap::new());
+        loop {
+            let (mut refresh, failures) =
+                ReadFailures::during(|| self.refresh(&ALL_KINDS, GRACE, &writes));
+            let is_final = failures.transient.keys().all(|file| unread.contains_key(file));
+            if is_final {
+                refresh.has_unread_files = !unread.is_empty() || !failures.is_empty();
+                refresh.errors.extend(unread_error(&unread));
+                return refresh;
+            }
+            // The readers have treated these files as unusable, so their result is discarded.
+            writes.incomplete.extend(failures.transient.keys().cloned());
+            unread.extend(failures.transient);
+        }
+    }
+
     fn refresh(&self, kinds: &[FileKind], grace: Duration, writes: &Writes) -> Refresh {
         let (expiry, originals) = (self.expiry_after(grace), Originals::of(self));
-        let mut refresh = Refresh { plan: self.clone(), changed: Vec::new(), errors: Vec::new() };
+        let mut refresh = Refresh {
+            plan: self.clone(),
+            changed: Vec::new(),
+            errors: Vec::new(),
+            has_unread_files: false,
+        };
         for &kind in kinds {
             let mut plan = refresh.plan.clone();
             let errors = reload_kind(&mut plan, kind, &originals, expiry, &writes.incomplete);
@@ -99,6 +125,18 @@ impl Plan {
         let Refresh { plan, errors, .. } = self.refresh(&kinds, Duration::ZERO, &Writes::default());
         (plan, errors.into_iter().map(|file| file.error).collect())
     }
+}
+
+/// One error for all `unread` files, because a shortage affects thousands of them alike.
+fn unread_error(unread: &BTreeMap<PathBuf, String>) -> Option<FileError> {
+    let (file, error) = unread.first_key_value()?;
+    let others = match unread.len() - 1 {
+        0 => String::new(),
+        count => format!(" (and {count} more)"),
+    };
+    let message = format!("{}{others} cannot be read: {error}", file.display());
+    let error = file_error(Problem::new(message, TRANSIENT_HINT));
+    Some(FileError { kind: FileKind::Credentials, error, is_emptied: false })
 }
 
 /// Updates `plan` from the files of one group other than `skipped`, and returns their errors.

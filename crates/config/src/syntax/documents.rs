@@ -5,11 +5,11 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use tidegate_base::common::file::read_bytes;
+use tidegate_base::common::file::{ReadFailures, is_transient, read_bytes};
 use tidegate_base::common::text::{self, TextError};
 
 use super::yaml::{self, MAX_BYTES, MAX_VALUES, SpannedNode, Value};
-use crate::error::{ConfigError, file_error, quote};
+use crate::error::{ConfigError, TRANSIENT_HINT, file_error, quote};
 use crate::watch::fingerprints::config_files_in;
 
 /// The name and text of each file. The name is empty for a single-file configuration.
@@ -38,6 +38,7 @@ pub(crate) fn read(path: &Path, open: OpenFn) -> Result<String, ConfigError> {
                 "give this user read access to the file and search access to its parent \
                  directories"
             }
+            _ if is_transient(&error) => TRANSIENT_HINT,
             _ => "pass its path with `--config`",
         };
         file_error(format!("cannot be read: {error}"), hint)
@@ -58,7 +59,10 @@ pub(crate) fn read(path: &Path, open: OpenFn) -> Result<String, ConfigError> {
 /// Returns an error for each unreadable file, or one error if the files are too large together.
 pub(crate) fn read_dir(path: &Path, open: OpenFn) -> Result<FileTexts, Vec<ConfigError>> {
     let files = config_files_in(path).map_err(|error| {
-        vec![file_error(format!("cannot be read: {error}"), "pass its path with `--config`")]
+        ReadFailures::record(path, &error);
+        let hint =
+            if is_transient(&error) { TRANSIENT_HINT } else { "pass its path with `--config`" };
+        vec![file_error(format!("cannot be read: {error}"), hint)]
     })?;
     let (mut total_bytes, mut texts, mut errors) = (0, Vec::new(), Vec::new());
     for file in &files {

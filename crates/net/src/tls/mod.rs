@@ -36,7 +36,7 @@ pub use handshake_error::HandshakeFault;
 pub use lapse::Lapse;
 pub use managed::{ChallengeResponses, ManagedCertificates, OnDemandCertificates, OnDemandSource};
 pub use material::{CaPurpose, Certificate, CertificateFiles, FileRole, MaterialError};
-pub use originate::Originator;
+pub use originate::{Originator, read_system_roots};
 pub use plan::{
     ClientsPlan, OriginatePlan, ServedPlan, TerminatePlan, TlsMode, TlsPlan, TlsVersion, Trust,
 };

@@ -12,6 +12,7 @@ use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, OtherError,
     RootCertStore, SignatureScheme,
 };
+use tidegate_base::common::file::{ReadFailures, is_transient};
 use tokio::net::TcpStream;
 
 use super::handshake_error::HandshakeFault;
@@ -220,19 +221,37 @@ fn build_verifier(trust: &Trust) -> Result<Arc<dyn ServerCertVerifier>, SetupErr
     })
 }
 
-/// Returns the system's CA certificates, which are loaded once on first use.
+/// Reads the system's CA certificates. After a transient error it returns none, because a partial
+/// list would reject valid servers.
+pub fn read_system_roots() -> rustls_native_certs::CertificateResult {
+    let mut found = rustls_native_certs::load_native_certs();
+    for error in &found.errors {
+        if let rustls_native_certs::ErrorKind::Io { inner, path } = &error.kind
+            && is_transient(inner)
+        {
+            ReadFailures::record(path, inner);
+            found.certs.clear();
+        }
+    }
+    found
+}
+
+/// Returns the system's CA certificates, which are kept once they have been found.
 fn system_roots() -> Arc<RootCertStore> {
     static ROOTS: OnceLock<Arc<RootCertStore>> = OnceLock::new();
-    let roots = ROOTS.get_or_init(|| {
-        let found = rustls_native_certs::load_native_certs();
-        for error in &found.errors {
-            tracing::warn!(target: LOG_TARGET, %error, "cannot read some system CA certificates");
-        }
-        let mut store = RootCertStore::empty();
-        store.add_parsable_certificates(found.certs);
-        Arc::new(store)
-    });
-    Arc::clone(roots)
+    if let Some(roots) = ROOTS.get() {
+        return Arc::clone(roots);
+    }
+    let found = read_system_roots();
+    for error in &found.errors {
+        tracing::warn!(target: LOG_TARGET, %error, "cannot read some system CA certificates");
+    }
+    let mut store = RootCertStore::empty();
+    store.add_parsable_certificates(found.certs);
+    if store.is_empty() {
+        return Arc::new(store);
+    }
+    Arc::clone(ROOTS.get_or_init(|| Arc::new(store)))
 }
 
 /// Delegates to `inner`, and adds a hint if the configured CA is the backend's own certificate.

@@ -2,10 +2,12 @@
 //! a reload forever.
 
 mod expiry;
+mod failures;
 pub mod pem;
 pub mod source_path;
 
 pub use expiry::FileExpiry;
+pub use failures::{ReadFailures, is_resource_exhaustion, is_transient, retry_transient};
 
 use std::fs::{self, File, Metadata};
 use std::io::{self, Read as _};
@@ -19,6 +21,11 @@ use super::text::decode;
 /// # Errors
 /// The file cannot be opened, or is a directory, FIFO, socket or device.
 pub fn open(path: &Path) -> io::Result<File> {
+    failures::record_open(path);
+    open_regular_file(path).inspect_err(failures::record_for_last_opened)
+}
+
+fn open_regular_file(path: &Path) -> io::Result<File> {
     // Check first, because merely opening some devices has side effects.
     ensure_regular_file(&fs::metadata(path)?)?;
     // The file may have been replaced since the first check, so open it without blocking and check
@@ -52,12 +59,14 @@ pub fn read_text(file: File, max_bytes: u64) -> io::Result<String> {
 /// # Errors
 /// The file is unreadable or too large.
 pub fn read_bytes(file: File, max_bytes: u64) -> io::Result<Vec<u8>> {
-    let len = file.metadata()?.len();
+    let len = file.metadata().inspect_err(failures::record_for_last_opened)?.len();
     ensure_size(len, max_bytes)?;
     // A growing buffer would briefly need twice the size of the file.
     let mut bytes = Vec::with_capacity(len as usize + 1);
     // A pipe has no length, and a file can grow.
-    file.take(max_bytes + 1).read_to_end(&mut bytes)?;
+    file.take(max_bytes + 1)
+        .read_to_end(&mut bytes)
+        .inspect_err(failures::record_for_last_opened)?;
     ensure_size(bytes.len() as u64, max_bytes)?;
     Ok(bytes)
 }

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tidegate_base::common::file::open;
+use tidegate_base::common::file::{open, retry_transient};
 use tidegate_base::common::whole_file::{self, Access};
 use tidegate_base::common::{NodeId, time};
 
@@ -248,7 +248,7 @@ fn read_valid(file: &Path) -> Option<LoadedFile> {
 
 /// Returns `None` if the file does not exist, and the reason if it is unreadable.
 fn read_file(file: &Path) -> Result<Option<LoadedFile>, String> {
-    match read_bounded(file) {
+    match retry_transient(file, || read_bounded(file)) {
         Ok(text) => LoadedFile::decode(&text).map(Some),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error.to_string()),

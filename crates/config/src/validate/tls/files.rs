@@ -10,7 +10,7 @@ use tidegate_base::common::time;
 use tidegate_cluster::transport::keyring::file::is_accessible_to_others;
 use tidegate_net::tls::{
     CaPurpose, Certificate, CertificateFiles, Expiring, ExpiringKind, FileRole, MaterialError,
-    RevocationLists, Roots,
+    RevocationLists, Roots, read_system_roots,
 };
 
 use crate::error::{Problem, quote};
@@ -200,9 +200,7 @@ impl Diagnostics<'_> {
 
     /// The number of CAs in the system trust store.
     pub(in crate::validate) fn system_roots(&mut self) -> usize {
-        *self
-            .system_roots
-            .get_or_insert_with(|| rustls_native_certs::load_native_certs().certs.len())
+        *self.system_roots.get_or_insert_with(|| read_system_roots().certs.len())
     }
 
     /// Returns the loaded file, or reports its error. `field` maps the role of the invalid file,

@@ -272,7 +272,7 @@ pub(super) fn read_file(role: FileRole, path: &Path) -> Result<Vec<u8>, Material
     let result =
         file::open(path).and_then(|file| file.take(MAX_FILE_SIZE + 1).read_to_end(&mut bytes));
     let display_path = path.display();
-    match result {
+    match result.inspect_err(|error| file::ReadFailures::record(path, error)) {
         Err(error) => Err(MaterialError::new(
             role,
             format!("{display_path} cannot be read: {error}"),

@@ -2,10 +2,12 @@
 
 mod config_file;
 mod referenced_files;
+mod rereads;
 mod saved_lists;
 
 pub(crate) use self::config_file::Reloader;
 pub(crate) use self::referenced_files::FileRefresher;
+pub(crate) use self::rereads::{FileSet, Rereads};
 pub(crate) use self::saved_lists::SavedLists;
 
 const LOG_TARGET: &str = "tidegate::node::reload";

@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tidegate_base::common::events::EventKind;
+use tidegate_base::common::file::ReadFailures;
 use tidegate_base::common::time;
 use tidegate_config::{FileError, FileFingerprints, FileKind, Plan, Refresh, WriteMonitor};
 use tokio::task::spawn_blocking;
 
-use super::{LOG_TARGET, ReloadOutcome, SavedLists, Trigger, log_error_lines};
+use super::{FileSet, LOG_TARGET, ReloadOutcome, Rereads, SavedLists, Trigger, log_error_lines};
 use crate::change::activator::PlanActivator;
 use crate::change::reload_status::ReloadStatus;
 use crate::services::certificate_fallbacks::CertificateFallbacks;
@@ -29,6 +30,7 @@ pub(crate) struct FileRefresher {
     pub(crate) rejections: Mutex<Vec<Rejection>>,
     pub(crate) writes: Arc<WriteMonitor>,
     pub(crate) saved_lists: SavedLists,
+    pub(crate) rereads: Rereads,
 }
 
 /// A file whose previous content stays in use.
@@ -56,7 +58,9 @@ impl FileRefresher {
         {
             return Ok(());
         }
-        self.gossip_keys.reload_keys()
+        let (result, failures) = ReadFailures::during(|| self.gossip_keys.reload_keys());
+        self.rereads.record(FileSet::GossipKeys, !failures.is_empty(), time::now());
+        result
     }
 
     /// Whether none of `files` is being written, or has been written since it was read.
@@ -91,6 +95,7 @@ impl FileRefresher {
     /// Records that a reload has read all files successfully.
     pub(super) fn clear_errors(&self) {
         self.rejections.lock().retain(|rejection| rejection.is_emptied);
+        self.rereads.record(FileSet::Referenced, false, time::now());
     }
 
     /// Keeps the running entries of each list in the reloaded `plan` that has been emptied in place,
@@ -143,10 +148,12 @@ impl FileRefresher {
             Trigger::Automatic => running.refresh_complete_files(&writes),
         };
         // Indexing a GeoIP database takes seconds, in which the control thread must serve probes.
-        let Ok(Refresh { plan, changed, errors }) = spawn_blocking(refresh).await else {
+        let Ok(Refresh { plan, changed, errors, has_unread_files }) = spawn_blocking(refresh).await
+        else {
             return ReloadOutcome::Rejected;
         };
         let mut rejections = Vec::from_iter(errors.into_iter().map(Rejection::from));
+        let mut needs_reread = has_unread_files;
         if let Some(&kind) = changed.first() {
             if changed.contains(&FileKind::Credentials) {
                 for warning in self.fallbacks.change_warnings(&plan) {
@@ -156,6 +163,8 @@ impl FileRefresher {
             match self.activator.apply_plan(plan).await {
                 Ok(()) => changed.iter().for_each(|kind| self.report_change(*kind)),
                 Err(error) => {
+                    // The activation may also have lacked a resource.
+                    needs_reread = true;
                     rejections.push(Rejection {
                         kind,
                         cause: error.to_string(),
@@ -164,6 +173,7 @@ impl FileRefresher {
                 }
             }
         }
+        self.rereads.record(FileSet::Referenced, needs_reread, time::now());
         log_rejections(&rejections);
         let is_rejected = !rejections.is_empty();
         let previous = std::mem::replace(&mut *self.rejections.lock(), rejections);

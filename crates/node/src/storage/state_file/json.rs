@@ -18,8 +18,9 @@ const MAX_FILE_BYTES: u64 = 256 << 20;
 
 /// Reads the list at startup. An unreadable file counts as empty, and is treated as `item` declares.
 pub(crate) fn load<T: DeserializeOwned>(dir: &Path, item: &Item) -> Vec<T> {
-    read(dir, item).unwrap_or_else(|error| {
-        handle_damage(&item.path(dir), item.damage, &error);
+    let path = item.path(dir);
+    file::retry_transient(&path, || read(dir, item)).unwrap_or_else(|error| {
+        handle_damage(&path, item.damage, &error);
         Vec::new()
     })
 }
