@@ -10,6 +10,7 @@ use tokio::io::Interest;
 use tokio::net::TcpStream;
 
 use super::TcpOptions;
+use crate::descriptor_budget::record_opened;
 
 /// Connects to `addr` and applies `opts.nodelay`. Keepalive is left to the relay, which enables it
 /// on long-lived connections. The stream is registered with the current runtime. The caller must
@@ -82,6 +83,7 @@ fn poll_connected(
 fn start_connect(addr: SocketAddr, nodelay: bool, ack: HandshakeAck) -> io::Result<TcpStream> {
     let socket =
         Socket::new(Domain::for_address(addr), Type::STREAM.nonblocking(), Some(Protocol::TCP))?;
+    record_opened(&socket);
     if nodelay {
         socket.set_tcp_nodelay(true)?;
     }
@@ -124,13 +126,6 @@ fn has_source_address_for(addr: SocketAddr) -> bool {
         Ok(()) => true,
         Err(error) => error.raw_os_error().is_none_or(|code| !no_source_codes.contains(&code)),
     }
-}
-
-/// Whether connecting failed because the process or host ran out of file descriptors, buffers or
-/// memory. This is not a backend failure.
-pub fn is_resource_exhaustion(error: &io::Error) -> bool {
-    let exhaustion_codes = [libc::EMFILE, libc::ENFILE, libc::ENOBUFS, libc::ENOMEM];
-    error.raw_os_error().is_some_and(|code| exhaustion_codes.contains(&code))
 }
 
 #[cfg(test)]

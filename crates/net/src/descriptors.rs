@@ -1,9 +1,6 @@
-//! The file descriptor limit and the number of connections that it allows.
+//! The file descriptor limit and table of the process.
 
 use std::io;
-
-/// File descriptors reserved for listeners, epoll, logs, gossip, health checks and the admin API.
-const RESERVED_DESCRIPTORS: u64 = 128;
 
 /// Raises the soft `RLIMIT_NOFILE` to the hard limit and returns it. Only programs that use
 /// `select` need a low soft limit. This affects the entire process, so libraries should not call
@@ -33,12 +30,6 @@ pub fn grow_descriptor_table(count: u32) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns the number of proxied connections that fit into `descriptors`. Each needs two: one for
-/// the client and one for the backend.
-pub fn connections_for(descriptors: u64) -> u64 {
-    descriptors.saturating_sub(RESERVED_DESCRIPTORS) / 2
-}
-
 /// Returns the soft and hard `RLIMIT_NOFILE`.
 pub(super) fn descriptor_limit() -> io::Result<libc::rlimit> {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
@@ -56,7 +47,7 @@ mod tests {
     #[test]
     fn soft_limit_is_raised_to_the_hard_limit() {
         let limit = raise_descriptor_limit().unwrap();
-        assert!(limit > RESERVED_DESCRIPTORS);
+        assert!(limit > 128);
         assert_eq!(raise_descriptor_limit().unwrap(), limit);
         let limits = std::fs::read_to_string("/proc/self/limits").unwrap();
         let line = limits.lines().find(|line| line.starts_with("Max open files")).unwrap();
@@ -72,11 +63,5 @@ mod tests {
         let status = std::fs::read_to_string("/proc/self/status").unwrap();
         let size = status.lines().find_map(|line| line.strip_prefix("FDSize:")).unwrap();
         assert!(size.trim().parse::<u32>().unwrap() >= count, "{size}");
-    }
-
-    #[test]
-    fn each_connection_needs_two_descriptors() {
-        assert_eq!(connections_for(20_128), 10_000);
-        assert_eq!(connections_for(10), 0);
     }
 }

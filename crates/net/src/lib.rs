@@ -6,6 +6,7 @@ pub mod client_hello;
 pub mod client_watch;
 pub mod connect;
 pub mod datagram;
+pub mod descriptor_budget;
 pub mod descriptors;
 pub mod listener;
 #[cfg(feature = "node")]
@@ -31,8 +32,9 @@ mod write_size;
 
 pub use client_hello::{ClientHello, ClientHelloError, read_hello};
 pub use client_watch::{CancellableStream, ClientWatch, ReceivedData};
-pub use connect::{connect, is_out_of_ports, is_resource_exhaustion};
-pub use descriptors::{connections_for, raise_descriptor_limit};
+pub use connect::{connect, is_out_of_ports};
+pub use descriptor_budget::connections_for;
+pub use descriptors::raise_descriptor_limit;
 pub use listener::{PauseCause, Pauses, poll_accept};
 #[cfg(feature = "node")]
 pub use options::has_address;
@@ -63,3 +65,4 @@ pub use system::reader_gone::reader_gone;
 pub use system::timer::PreciseTimer;
 #[cfg(feature = "node")]
 pub use system::user::{is_writable, switch_user};
+pub use tidegate_base::common::file::is_resource_exhaustion;

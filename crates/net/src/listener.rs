@@ -9,10 +9,12 @@ use std::time::Duration;
 
 use tokio::net::{TcpListener, TcpStream};
 
+use crate::descriptor_budget::{Purpose, check_room, record_opened};
+
 /// The reason that a listener paused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PauseCause {
-    /// The process is out of file descriptors (`EMFILE`).
+    /// The process has used up its file descriptors (`EMFILE`), or its budget for clients.
     ProcessFiles,
     /// The system is out of file descriptors (`ENFILE`).
     SystemFiles,
@@ -75,17 +77,25 @@ impl Pauses {
     }
 }
 
-/// Accepts one connection, skipping errors that affect only a single pending connection.
+/// Accepts one connection if the descriptor budget has room for its `purpose`. Errors that affect only
+/// a single pending connection are skipped.
 ///
 /// # Errors
 /// The caller should count the [`PauseCause`], wait for [`PauseCause::WAIT`] and try again.
 pub fn poll_accept(
     listener: &TcpListener,
     cx: &mut Context<'_>,
+    purpose: Purpose,
 ) -> Poll<Result<(TcpStream, SocketAddr), PauseCause>> {
+    if check_room(purpose).is_err() {
+        return Poll::Ready(Err(PauseCause::ProcessFiles));
+    }
     loop {
         match listener.poll_accept(cx) {
-            Poll::Ready(Ok(accepted)) => return Poll::Ready(Ok(accepted)),
+            Poll::Ready(Ok(accepted)) => {
+                record_opened(&accepted.0);
+                return Poll::Ready(Ok(accepted));
+            }
             Poll::Ready(Err(error)) => match pause(&error) {
                 Some(cause) => return Poll::Ready(Err(cause)),
                 None => continue,

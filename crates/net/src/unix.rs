@@ -6,6 +6,8 @@ use std::time::Duration;
 use socket2::{Domain, SockAddr, Socket, Type};
 use tokio::net::TcpStream;
 
+use crate::descriptor_budget::record_opened;
+
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(1);
 const MAX_RETRY_DELAY: Duration = Duration::from_millis(50);
 
@@ -21,6 +23,7 @@ const MAX_RETRY_DELAY: Duration = Duration::from_millis(50);
 pub async fn connect(path: &str) -> io::Result<TcpStream> {
     let address = SockAddr::unix(path)?;
     let socket = Socket::new(Domain::UNIX, Type::STREAM.nonblocking(), None)?;
+    record_opened(&socket);
     let mut delay = FIRST_RETRY_DELAY;
     // With a full accept queue, TCP retransmits its SYN, but a Unix socket fails with EAGAIN and
     // cannot be polled for room. Retry, so that a burst of clients does not get errors.

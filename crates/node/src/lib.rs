@@ -20,6 +20,7 @@ mod availability;
 pub mod backup;
 mod barrier;
 mod change;
+mod descriptors;
 mod events;
 #[cfg(test)]
 mod fixtures;

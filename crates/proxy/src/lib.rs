@@ -75,6 +75,7 @@ pub use tcp::is_early_backend_close;
 pub use tidegate_base::common::PhaseHistogram;
 pub use tidegate_http::{LatencyCounts, RequestCounts, RequestStats};
 pub use udp::{ExportedFlow, FlowState};
-pub use worker::registry::IdleMemory;
+pub use worker::descriptors::DescriptorControl;
+pub use worker::registry::{IdleMemory, IdleSockets};
 pub use worker::udp_tasks::UdpSocketId;
 pub use workers::Workers;

@@ -26,6 +26,7 @@ impl Workers {
             out.counter("tidegate_accept_pauses_total", help, &[("cause", cause)], count);
         }
         self.memory_control().collect(out);
+        self.descriptor_control().collect(out);
         if let Some(link) = self.kernel_link() {
             link.collect(out);
         }

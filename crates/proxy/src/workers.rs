@@ -21,6 +21,7 @@ use crate::rule::Snapshot;
 use crate::survey::{ConnectionFilter, Survey, SurveyAim, Surveyed};
 use crate::udp::ExportedFlow;
 use crate::worker::context::WorkerContext;
+use crate::worker::descriptors::{DescriptorControl, close_backends_on_request};
 use crate::worker::kernel_link::KernelLink;
 use crate::worker::registry::Tick;
 use crate::worker::udp_tasks::UdpSocketId;
@@ -329,6 +330,11 @@ impl Workers {
         MemoryControl(self.0.iter().map(|handle| Arc::clone(&handle.worker)).collect())
     }
 
+    /// The handle for the node's descriptor monitor.
+    pub fn descriptor_control(&self) -> DescriptorControl {
+        DescriptorControl(self.0.iter().map(|handle| Arc::clone(&handle.worker)).collect())
+    }
+
     /// How often accepting was paused, by cause.
     pub fn accept_pauses(&self) -> Vec<(&'static str, u64)> {
         let mut total = Vec::new();
@@ -364,6 +370,7 @@ impl WorkerHandle {
             let worker = Arc::clone(&worker);
             move || {
                 runtime.spawn(run_ticks(Arc::clone(&worker)));
+                runtime.spawn(close_backends_on_request(Arc::clone(&worker)));
                 runtime.block_on(run(worker, receiver, drain));
             }
         })?;

@@ -4,6 +4,8 @@
 pub(crate) mod backend;
 pub(crate) mod blocked_thread;
 pub(crate) mod certs;
+pub(crate) mod descriptors;
+pub(crate) mod disk;
 pub(crate) mod echo_connection;
 pub(crate) mod host;
 pub(crate) mod load;

@@ -10,6 +10,7 @@ use libc::c_int;
 use socket2::{Domain, Socket, Type};
 
 use super::check;
+use crate::descriptor_budget::record_opened;
 use crate::descriptors::descriptor_limit;
 
 /// The size of the kernel's default range of ephemeral ports.
@@ -25,6 +26,7 @@ static RANGE_DESCRIPTORS: AtomicU64 = AtomicU64::new(0);
 pub fn open(peer: SocketAddr) -> io::Result<UdpSocket> {
     let socket = Socket::new(Domain::for_address(peer), Type::DGRAM.nonblocking(), None)?.into();
     enable_errors(&socket, peer)?;
+    record_opened(&socket);
     Ok(socket)
 }
 

@@ -15,6 +15,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use tokio::net::TcpStream;
 
+use crate::descriptor_budget::{Purpose, check_room};
 use crate::descriptors::descriptor_limit;
 
 /// Requested pipe size in bytes. 64 pages match one socket read during a bulk transfer.
@@ -102,6 +103,7 @@ pub(super) fn requires_copy(error: &io::Error) -> bool {
 
 impl Pipe {
     fn open(open_count: &Arc<AtomicUsize>) -> Option<Pipe> {
+        check_room(Purpose::Client).ok()?;
         let (read, write) = io::pipe().ok()?;
         let fd = write.as_raw_fd();
         // Ignore EPERM from the user's soft limit, and check the resulting size instead.

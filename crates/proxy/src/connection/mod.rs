@@ -107,6 +107,10 @@ fn next_stage(
     match result {
         Ok(Ok(Served::Parked(client))) => park(client, handle, record),
         Ok(Ok(Served::Closed(outcome))) => record.finish(outcome),
+        // A silent client would keep the descriptor for the whole lingering close.
+        Ok(Err(pending_close)) if record.is_descriptor_needed() => {
+            record.finish(pending_close.outcome);
+        }
         Ok(Err(pending_close)) => {
             record.finish(pending_close.outcome);
             return Stage::Running(Box::pin(async move {

@@ -4,7 +4,7 @@
 //! At most `max_handshakes` connections may be between accept and relay. At that limit the loop
 //! evicts silent clients and pauses, so new connections wait in the kernel's backlog, which is free
 //! and loses none. The limit is per listener, so a rule with hanging backends does not block other
-//! rules.
+//! rules. The loop does the same when the descriptor budget has no room for another client.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -13,6 +13,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use tidegate_base::common::{ClientAddr, time};
+use tidegate_net::descriptor_budget::{Purpose, check_room, is_near_limit, record_opened};
 use tidegate_net::{self as net, PauseCause};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
@@ -60,6 +61,9 @@ pub(crate) async fn accept(
             }
             Interruption::Pause(cause) => {
                 pauses.count(cause);
+                if cause == PauseCause::ProcessFiles {
+                    accept_loop.context.evict_silent(time::now());
+                }
                 tokio::select! {
                     () = sleep(PauseCause::WAIT) => {}
                     _ = &mut stop => break,
@@ -92,9 +96,13 @@ impl AcceptLoop {
             if !self.has_free_slot() {
                 return Poll::Ready(Interruption::HandshakeLimit);
             }
-            match ready!(net::poll_accept(listener, cx)) {
+            match ready!(net::poll_accept(listener, cx, Purpose::Client)) {
                 Ok((stream, peer)) => self.spawn_connection(stream, ClientAddr(peer)),
                 Err(cause) => return Poll::Ready(Interruption::Pause(cause)),
+            }
+            // Each client must get its backend's descriptor before further clients take the rest.
+            if is_near_limit() {
+                break;
             }
         }
         cx.waker().wake_by_ref();
@@ -140,8 +148,10 @@ impl AcceptLoop {
         // Bounded, so that reconnecting clients cannot keep the listener open.
         let mut remaining = MAX_BACKLOG_DRAIN;
         while remaining > 0 {
-            match listener.accept() {
+            // These clients cannot wait, so they may use the descriptors that are left for backends.
+            match check_room(Purpose::Backend).and_then(|()| listener.accept()) {
                 Ok((stream, peer)) => {
+                    record_opened(&stream);
                     remaining -= 1;
                     if stream.set_nonblocking(true).is_ok()
                         && let Ok(stream) = TcpStream::from_std(stream)

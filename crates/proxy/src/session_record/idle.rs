@@ -1,4 +1,4 @@
-//! How an HTTP connection without a request in flight gives way under memory pressure.
+//! How an HTTP connection without a request in flight gives way when memory or descriptors are short.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -10,7 +10,7 @@ use tidegate_base::common::time;
 
 use super::SessionRecord;
 use crate::outcome::{Outcome, Reason, Side};
-use crate::worker::registry::IdleState;
+use crate::worker::registry::{IdleState, Resource};
 
 /// The approximate size of a connection's task, record and socket.
 const CONNECTION_BYTES: usize = 1024;
@@ -23,7 +23,7 @@ impl SessionRecord {
     /// Whether the connection must call [`SessionRecord::report_idle`] while it is idle.
     #[inline]
     pub(crate) fn is_under_pressure(&self) -> bool {
-        self.listener.worker.memory.is_under_pressure()
+        self.listener.worker.registry.is_tracking_idle()
     }
 
     /// Reports that no request is in flight. `state.bytes` is the memory of the protocol that is not
@@ -35,12 +35,20 @@ impl SessionRecord {
         state.bytes += CONNECTION_BYTES + tls + self.memory.get().map_or(0, MemoryAccount::used);
         // Callers derive the time from a timeout, which a reload may have shortened.
         state.since = state.since.min(time::now());
-        if !worker.registry.report_idle(self.registry_index, state) {
-            return None;
-        }
-        worker.memory.closed_idle_connections.fetch_add(1, Relaxed);
-        let reason = if state.has_incomplete_head { Reason::MemoryCut } else { Reason::Ok };
+        let (counter, reason) = match worker.registry.report_idle(self.registry_index, state)? {
+            Resource::Memory => (&worker.memory.closed_idle_connections, Reason::MemoryCut),
+            Resource::Descriptors => (&worker.descriptors.closed_connections, Reason::CrowdedOut),
+        };
+        counter.fetch_add(1, Relaxed);
+        let reason = if state.has_incomplete_head { reason } else { Reason::Ok };
         Some(Outcome::new(reason, Side::Proxy))
+    }
+
+    /// Whether the connection is closing because the node needs its descriptor.
+    pub(crate) fn is_descriptor_needed(&self) -> bool {
+        let registry = &self.listener.worker.registry;
+        registry.is_tracking_idle()
+            && registry.selected_for(self.registry_index) == Some(Resource::Descriptors)
     }
 
     /// Withdraws an earlier [`SessionRecord::report_idle`], if any.
@@ -62,7 +70,12 @@ impl SessionRecord {
                 return polled;
             }
             let since = time::now() - self.age();
-            let state = IdleState { since, has_incomplete_head: true, bytes: HANDSHAKE_BYTES };
+            let state = IdleState {
+                since,
+                has_incomplete_head: true,
+                has_socket: true,
+                bytes: HANDSHAKE_BYTES,
+            };
             self.report_idle(state).map_or(Poll::Pending, |outcome| Poll::Ready(Err(outcome)))
         })
         .await;

@@ -12,6 +12,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use tidegate_net::datagram::{self, Poller};
+use tidegate_net::descriptor_budget::{Purpose, check_room, is_near_limit};
 
 use super::clock::{Clock, Timestamp};
 use super::number_map::NumberMap;
@@ -153,14 +154,14 @@ impl BackendSockets {
 
     /// Makes the wakeups of a busy socket cheaper, unless flows may need the descriptor for that.
     pub(super) fn promote(&mut self, socket: &UdpSocket) {
-        if self.share.is_mostly_free() && self.share.try_grow(self.count()) {
+        if self.has_spare_descriptors() && self.share.try_grow(self.count()) {
             self.poller.promote(socket);
         }
     }
 
     /// Demotes the sockets that have become idle, or all sockets if descriptors are getting scarce.
     pub(super) fn review_promotions(&mut self) {
-        if self.share.is_mostly_free() {
+        if self.has_spare_descriptors() {
             self.poller.demote_idle();
         } else {
             self.poller.demote_all();
@@ -170,6 +171,10 @@ impl BackendSockets {
     /// Gives the unused part of the socket budget back to the other flow tables.
     pub(super) fn settle(&mut self) {
         self.share.settle(self.count());
+    }
+
+    fn has_spare_descriptors(&self) -> bool {
+        self.share.is_mostly_free() && !is_near_limit()
     }
 
     fn count(&self) -> usize {
@@ -192,9 +197,10 @@ impl BackendSockets {
     }
 
     /// Opens an unconnected socket for `peer`, and closes a spare socket if it needs the room.
-    /// Fails with `WouldBlock` if the socket budget is used up.
+    /// Fails with `WouldBlock` if the budget of sockets or of descriptors is used up.
     fn open(&mut self, peer: SocketAddr) -> io::Result<UdpSocket> {
-        if !self.share.try_grow(self.count()) && !self.close_any_spare() {
+        let has_room = check_room(Purpose::Client).is_ok() && self.share.try_grow(self.count());
+        if !has_room && !self.close_any_spare() {
             return Err(io::ErrorKind::WouldBlock.into());
         }
         let socket = match datagram::open(peer) {

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use tidegate_base::common::{BackendSocket, time};
 use tidegate_base::health::failover::ConnectFailure;
 use tidegate_net::connect::connect_without_options;
+use tidegate_net::descriptor_budget::is_near_limit;
 use tidegate_net::tls::Session;
 use tidegate_net::{self as net, MaybeTlsStream};
 use tokio::io::AsyncWriteExt as _;
@@ -19,6 +20,7 @@ use tokio::net::TcpStream;
 use tokio::time::{sleep_until, timeout};
 
 use super::backend::{Lease, PoolBackend};
+use super::connections::descriptor_wait::wait_for_backend_room;
 use super::error::{DialError, describe_handshake_error};
 use super::pool::Pool;
 
@@ -107,6 +109,10 @@ impl Pool {
         deadline: Instant,
     ) -> impl Future<Output = Result<Connection, DialError>> + use<'a> {
         async move {
+            // Boxed, because descriptors are rarely short.
+            if is_near_limit() && !Box::pin(wait_for_backend_room(deadline)).await {
+                return Err(no_descriptor_error(backend));
+            }
             let plan = self.plan();
             let started_at = time::now();
             let attempt_timeout = self.attempt_timeout(started_at, deadline)?;
@@ -149,6 +155,9 @@ impl Pool {
         preamble: Preamble<'_>,
         deadline: Instant,
     ) -> Result<Connection, DialError> {
+        if is_near_limit() && !Box::pin(wait_for_backend_room(deadline)).await {
+            return Err(no_descriptor_error(backend));
+        }
         let started_at = time::now();
         let attempt_timeout = self.attempt_timeout(started_at, deadline)?;
         let connecting = async {
@@ -332,6 +341,12 @@ async fn connect_with_preamble(
         .map_err(|error| tls_handshake_error(describe_handshake_error(&error)))?;
     session.write_all(&mut stream, preamble.first).await?;
     Ok((stream, Some(session)))
+}
+
+/// The error of an attempt for which the descriptor budget has no room.
+#[cold]
+fn no_descriptor_error(backend: &PoolBackend) -> DialError {
+    attempt_error(backend, Some(io::Error::from_raw_os_error(libc::EMFILE)), Duration::ZERO)
 }
 
 /// Wraps a handshake failure as `InvalidData`, which distinguishes it from a failed TCP connect.

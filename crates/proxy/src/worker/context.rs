@@ -2,12 +2,13 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Instant;
 
 use parking_lot::Mutex;
 use tidegate_base::common::View;
 use tidegate_net::Pauses;
 use tokio::runtime::Handle;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 use super::kernel_link::KernelLink;
 use super::registry::ConnectionRegistry;
@@ -35,6 +36,7 @@ pub(crate) struct WorkerContext {
     pub(crate) pauses: Pauses,
     pub(crate) lingering: AtomicU32,
     pub(crate) memory: WorkerMemory,
+    pub(crate) descriptors: WorkerDescriptors,
     /// Set by a node. Without one, nothing issues bans.
     pub(crate) offenses: OnceLock<Arc<OffenseQueue>>,
     /// Set by a node. See [`WorkerContext::active_tap`].
@@ -51,6 +53,15 @@ pub(crate) struct WorkerContext {
     pub(crate) has_outdated_rules: AtomicBool,
     /// Set while the published rules may still be rolled back.
     pub(crate) is_on_probation: AtomicBool,
+}
+
+/// The descriptor state of one worker.
+#[derive(Debug, Default)]
+pub(crate) struct WorkerDescriptors {
+    /// Idle client connections that were closed to free their descriptors.
+    pub(crate) closed_connections: AtomicU64,
+    /// The worker must close the backend connections that have been idle since this time.
+    pub(super) backend_cutoff: watch::Sender<Option<Instant>>,
 }
 
 /// The number of open connections, with a notification when it reaches zero.
@@ -73,6 +84,7 @@ impl WorkerContext {
             pauses: Pauses::default(),
             lingering: AtomicU32::new(0),
             memory: WorkerMemory::default(),
+            descriptors: WorkerDescriptors::default(),
             offenses: OnceLock::new(),
             tap: OnceLock::new(),
             kernel: OnceLock::new(),

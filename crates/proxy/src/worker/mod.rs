@@ -2,6 +2,7 @@
 //! moves to another thread.
 
 pub(crate) mod context;
+pub(crate) mod descriptors;
 #[cfg_attr(not(feature = "node"), allow(dead_code))]
 pub(crate) mod kernel_link;
 pub(crate) mod registry;

@@ -1,16 +1,15 @@
 //! The sd_notify(3) protocol, as the service manager receives it.
 
-use std::net::TcpStream;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::process::Command;
 use std::time::{Duration, Instant};
-use std::{fs, ptr};
 
 use super::{Process, responder_command};
+use crate::harness::descriptors::set_limit;
 use crate::harness::node::{DEFAULT_TIMEOUT, http_get};
 use crate::harness::server::temp_dir;
-use crate::harness::{acquire_permit, signal, wait_until};
+use crate::harness::{acquire_permit, signal};
 
 /// The service manager's end of `NOTIFY_SOCKET`.
 struct NotifySocket(UnixDatagram);
@@ -76,22 +75,13 @@ fn abstract_socket_receives_every_state() {
 fn watchdog_pings_continue_when_descriptors_are_exhausted() {
     let Some(_permit) = acquire_permit(&[]) else { return };
     let dir = temp_dir();
-    let (mut command, listen) = responder_command(&dir, "");
+    let (mut command, _) = responder_command(&dir, "");
     let manager = NotifySocket::for_node(dir.path().to_str().unwrap(), &mut command);
     let node = Process::spawn(command.env("WATCHDOG_USEC", "600000"));
     manager.receive_until("READY=1");
 
-    let pid = node.0.id() as libc::pid_t;
-    let open_descriptors = || fs::read_dir(format!("/proc/{pid}/fd")).unwrap().count() as u64;
-    let limit = open_descriptors() + 8;
-    let limits = libc::rlimit { rlim_cur: limit, rlim_max: limit };
-    // SAFETY: `limits` outlives the call, and the old limit is not requested.
-    assert_eq!(unsafe { libc::prlimit(pid, libc::RLIMIT_NOFILE, &limits, ptr::null_mut()) }, 0);
-    let _clients: Vec<_> = (0..64).map(|_| TcpStream::connect(listen).unwrap()).collect();
-    wait_until("all descriptors are in use", DEFAULT_TIMEOUT, || {
-        (open_descriptors() >= limit).then_some(())
-    });
-    // Idle clients release their descriptors after the 10 s header timeout.
+    // Clients alone cannot use up the descriptors, because the node keeps a reserve.
+    set_limit(node.0.id(), 3);
     manager.0.set_nonblocking(true).unwrap();
     while manager.0.recv(&mut [0]).is_ok() {}
     manager.0.set_nonblocking(false).unwrap();

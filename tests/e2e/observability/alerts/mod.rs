@@ -62,7 +62,7 @@ scenarios! {
     traffic::clients_overflow_the_limit_table [] => [r#"TidegateLimitTableFull{rule="http/app"}"#];
 
     node::only_node_dies [] => [r#"TidegateNoNode{job="tidegate"}"#];
-    node::descriptors_run_out [] => [r#"TidegateAcceptPauses{cause="emfile"}"#];
+    node::descriptors_run_out [] => [r#"TidegateAcceptPauses{cause="emfile"}"#, "TidegateDescriptorShortage"];
     node::silent_clients_fill_the_handshake_slots [] => [r#"TidegateAcceptPauses{cause="max_handshakes"}"#];
     node::stalled_responses_fill_the_memory [] => ["TidegateMemoryPressure"];
     node::configuration_becomes_invalid [] => ["TidegateConfigRefused"];

@@ -2,10 +2,10 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::{fs, ptr};
 
 use super::replay::{Replay, Timeline};
 use super::{start_node, wait_for_metric};
+use crate::harness::descriptors::{count_open, set_limit};
 use crate::harness::node::{Node, http_get};
 use crate::harness::server::free_loopback_addr;
 
@@ -20,16 +20,18 @@ pub(super) fn only_node_dies() -> Replay {
     timeline.finish_steady(&[])
 }
 
-/// Lowers the node's file descriptor limit and connects until the node pauses accepting. The node
-/// must still serve `/metrics` in this state.
+/// Lowers the node's file descriptor limit and opens TCP sessions, which are never closed as idle, until
+/// the node pauses accepting. The node must still serve `/metrics` in this state.
 pub(super) fn descriptors_run_out() -> Replay {
-    let (node, listen) = start_responder("");
+    let (listen, backend) = (free_loopback_addr(), TcpListener::bind("127.0.0.1:0").unwrap());
+    let backend_addr = backend.local_addr().unwrap();
+    let rule =
+        format!("listen: '{listen}', backends: ['{backend_addr}'], health_check: {{ type: none }}");
+    let node = start_node("n", &format!("rules: [{{ {rule} }}]"));
     let timeline = Timeline::from_healthy(&[&node]);
-    let pid = node.api_view("status")["pid"].as_i64().unwrap() as libc::pid_t;
-    let limit = fs::read_dir(format!("/proc/{pid}/fd")).unwrap().count() as u64 + 8;
-    let limit = libc::rlimit { rlim_cur: limit, rlim_max: limit };
-    // SAFETY: `limit` outlives the call, and the old limit is not requested.
-    assert_eq!(unsafe { libc::prlimit(pid, libc::RLIMIT_NOFILE, &limit, ptr::null_mut()) }, 0);
+    let pid = node.api_view("status")["pid"].as_u64().unwrap() as u32;
+    set_limit(pid, count_open(pid) + 8);
+    wait_for_metric(&node, "tidegate_descriptor_shortage", &[], |is_short| is_short > 0.0);
     let _clients: Vec<_> = (0..64).map(|_| TcpStream::connect(listen).unwrap()).collect();
     wait_for_metric(&node, ACCEPT_PAUSES, &[], |pauses| pauses > 0.0);
     timeline.finish_repeating(&[&node], || {

@@ -8,6 +8,7 @@ use rustls::pki_types::ServerName;
 use tidegate_base::auth::PeerKeys;
 use tidegate_http::cache::peer::PeerStream;
 use tidegate_http::cache::peer::message::Message;
+use tidegate_net::descriptor_budget::{Purpose, check_room};
 use tidegate_net::{self as net, TcpOptions};
 use tokio_rustls::TlsConnector;
 
@@ -29,6 +30,7 @@ pub(super) async fn send(
     {
         return Ok(accepted);
     }
+    check_room(Purpose::Backend)?;
     let socket = net::connect(peer, tcp).await?;
     let connector = TlsConnector::from(Arc::clone(&keys.client));
     exchange(Box::new(connector.connect(ServerName::from(peer.ip()), socket).await?)).await

@@ -13,7 +13,7 @@ use tidegate_http::cache::peer::PeerTimeouts;
 use tidegate_http::cache::peer::message::{Message, PeerRequest, StaleUses};
 use tidegate_http::cache::{CacheKey, Caches, KeyPrefix};
 use tidegate_http::transport::h2::ClientKey;
-use tidegate_net::{self as net, PauseCause};
+use tidegate_net::{self as net, PauseCause, descriptor_budget};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{sleep, timeout};
@@ -55,7 +55,7 @@ pub(crate) async fn accept_peers(
     let slots = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     loop {
         let accepted = tokio::select! {
-            accepted = poll_fn(|cx| net::poll_accept(&listener, cx)) => accepted,
+            accepted = poll_fn(|cx| net::poll_accept(&listener, cx, descriptor_budget::Purpose::Backend)) => accepted,
             _ = &mut stop => return,
         };
         let Ok((socket, peer)) = accepted.inspect_err(|cause| worker.pauses.count(*cause)) else {

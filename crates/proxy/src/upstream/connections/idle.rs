@@ -63,6 +63,7 @@ struct IdleBackend {
 struct IdleConnection {
     stream: IdleStream,
     opened_at: Instant,
+    idle_since: Instant,
     expires_at: Instant,
     _permit: Option<IdlePermit>,
 }
@@ -150,10 +151,26 @@ impl IdleConnections {
         }
         let stream = IdleStream::new(stream, backend);
         let expires_at = now + self.limits.timeout.min(Duration::from_secs(keep_alive_secs.into()));
-        idle.connections.push(IdleConnection { stream, opened_at, expires_at, _permit: permit });
+        idle.connections.push(IdleConnection {
+            stream,
+            opened_at,
+            idle_since: now,
+            expires_at,
+            _permit: permit,
+        });
         self.total += 1;
         // Release the slot last, because the next request may look for this very connection.
         drop(lease);
+    }
+
+    /// Closes the connections that have been idle since `cutoff`.
+    pub(crate) fn close_idle(&mut self, cutoff: Instant) {
+        for IdleBackend { connections, .. } in self.by_backend.values_mut() {
+            let count = connections.partition_point(|connection| connection.idle_since <= cutoff);
+            connections.drain(..count);
+            self.total -= count;
+        }
+        self.by_backend.retain(|_, idle| !idle.connections.is_empty());
     }
 
     /// Closes expired connections, and those to backends that are removed, drained, down or part of

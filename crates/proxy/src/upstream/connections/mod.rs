@@ -1,6 +1,7 @@
 //! A worker's reusable backend connections for HTTP requests.
 
 pub(super) mod capped_idle;
+pub(super) mod descriptor_wait;
 pub(super) mod idle;
 pub(super) mod idle_quota;
 pub(super) mod private;
@@ -159,6 +160,12 @@ impl WorkerConnections {
             }
             None => ConnectionLookup::Shared(Arc::clone(shared), requirements.client),
         }
+    }
+
+    /// Closes the connections that have been idle since `cutoff`.
+    pub(crate) fn close_idle(&mut self, cutoff: Instant) {
+        self.idle.close_idle(cutoff);
+        self.shared.close_idle(cutoff);
     }
 
     /// Closes expired connections. Call about once per second.

@@ -130,6 +130,19 @@ async fn idle_time_is_limited_by_backend_keep_alive() {
 }
 
 #[tokio::test]
+async fn descriptor_shortage_closes_only_the_longest_idle_connections() {
+    let server = Server::start().await;
+    let pool = start_pool(plan(&[server.address]));
+    let mut worker = Worker::new(&pool);
+    worker.open_idle(2).await;
+    let cutoff = time::now();
+    let newest = worker.open_idle(1).await;
+    worker.idle.close_idle(cutoff);
+    assert_eq!(worker.idle.len(), 1);
+    assert_eq!([local_addr(&worker.take(time::now()).unwrap().1)], newest[..]);
+}
+
+#[tokio::test]
 async fn idle_connections_are_limited_in_time_and_number() {
     let server = Server::start().await;
     let pool = start_pool(plan(&[server.address]));

@@ -9,7 +9,7 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::os::fd::RawFd;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, Ordering};
 use std::task::{Context, Poll, Waker};
 use std::time::Instant;
 
@@ -32,8 +32,8 @@ mod parking;
 mod round;
 
 pub(crate) use alarms::Tick;
-pub use idle::IdleMemory;
-pub(crate) use idle::IdleState;
+pub use idle::{IdleMemory, IdleSockets};
+pub(crate) use idle::{IdleState, Resource};
 
 /// The generation in which every session is cut.
 const SHUTDOWN_GENERATION: u32 = u32::MAX;
@@ -86,6 +86,8 @@ pub(crate) struct ConnectionRegistry {
     wake_count: AtomicU32,
     /// Whether a session has carried a request of a client behind a proxy.
     has_forwarded_clients: AtomicBool,
+    /// One bit for each [`Resource`] that is short. It changes only while `slots` is locked.
+    short_resources: AtomicU8,
     /// The current [`Tick`], which counts from `created_at`.
     tick: AtomicU32,
     created_at: Instant,
@@ -108,6 +110,7 @@ impl Default for ConnectionRegistry {
             generation: AtomicU32::new(0),
             wake_count: AtomicU32::new(0),
             has_forwarded_clients: AtomicBool::new(false),
+            short_resources: AtomicU8::new(0),
             tick: AtomicU32::new(0),
             created_at: time::now(),
             slots: Mutex::default(),
@@ -127,7 +130,7 @@ struct Slots {
     alarms: Vec<Tick>,
     free: Vec<u32>,
     memory: MemorySlots,
-    /// Set under memory pressure.
+    /// Set while memory or descriptors are short.
     idle: Option<IdleConnections>,
     local_addresses: LocalAddresses,
     /// The survey round in progress.
@@ -176,7 +179,7 @@ impl ConnectionRegistry {
             }
         };
         slots.memory.insert(index, socket);
-        // Under memory pressure, an older generation makes the first poll check whether it must yield.
+        // In a shortage, an older generation makes the first poll check whether it must yield.
         let generation =
             if slots.idle.is_some() { generation.saturating_sub(1) } else { generation };
         ConnectionHandle { registry: Arc::clone(self), slot: index, generation }

@@ -313,13 +313,17 @@ impl HttpClient {
     }
 }
 
-/// Reports a connection that waits for a request head under memory pressure. Returns the outcome if
+/// Reports a connection that waits for a request head in a shortage. Returns the outcome if
 /// it must close.
 #[cold]
 fn report_idle(stream: &MessageStream, session: &SessionRecord, since: Instant) -> Option<Outcome> {
     let bytes = stream.read_ahead().len();
-    let outcome =
-        session.report_idle(IdleState { since, has_incomplete_head: bytes > 0, bytes })?;
+    let outcome = session.report_idle(IdleState {
+        since,
+        has_incomplete_head: bytes > 0,
+        has_socket: true,
+        bytes,
+    })?;
     // Only a normal close waits for the client to receive the previous response.
     Some(if stream.has_backlog() { Outcome::new(Reason::Ok, Side::Proxy) } else { outcome })
 }

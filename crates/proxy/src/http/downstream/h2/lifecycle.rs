@@ -195,7 +195,7 @@ impl Lifecycle {
         }
     }
 
-    /// Reports whether the connection is idle, and closes it if the node needs its memory. The GOAWAY
+    /// Reports whether the connection is idle, and closes it if the node needs its resources. The GOAWAY
     /// names the last request that was received, so the client can repeat a request that is in transit.
     #[cold]
     fn close_if_idle(
@@ -221,8 +221,12 @@ impl Lifecycle {
         }
         let head_since = state.incomplete_head_since();
         let since = head_since.or(self.deadline.checked_sub(timeout)).unwrap_or(turn.now);
-        let idle =
-            IdleState { since, has_incomplete_head: head_since.is_some(), bytes: STATE_BYTES };
+        let idle = IdleState {
+            since,
+            has_incomplete_head: head_since.is_some(),
+            has_socket: true,
+            bytes: STATE_BYTES,
+        };
         if let Some(outcome) = session.report_idle(idle) {
             state.abort(ErrorCode::NO_ERROR);
             self.enter(Phase::Closing(outcome), turn.now + LAST_REQUEST_TIMEOUT);

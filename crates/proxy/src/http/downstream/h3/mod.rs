@@ -84,7 +84,12 @@ impl Http3<'_> {
             client.session.report_busy();
         }
         // All memory of a QUIC connection is charged to its account.
-        let idle = IdleState { since: since?, has_incomplete_head: head_since.is_some(), bytes: 0 };
+        let idle = IdleState {
+            since: since?,
+            has_incomplete_head: head_since.is_some(),
+            has_socket: false,
+            bytes: 0,
+        };
         client.session.report_idle(idle)
     }
 }

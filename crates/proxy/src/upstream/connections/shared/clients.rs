@@ -218,6 +218,10 @@ impl Clients {
         self.idle.clear();
     }
 
+    pub(super) fn close_idle_since(&mut self, cutoff: Instant) {
+        self.idle.retain(|connection| connection.idle_since > cutoff);
+    }
+
     /// Drops the closed and the expired connections, or all of them unless `is_reusable`.
     pub(super) fn prune(&mut self, now: Instant, is_reusable: bool) {
         self.active.retain(|_, client| {

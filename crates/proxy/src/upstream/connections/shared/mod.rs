@@ -96,6 +96,13 @@ impl SharedConnections {
         }))
     }
 
+    /// Closes the connections that have had no stream since `cutoff`.
+    pub(crate) fn close_idle(&self, cutoff: Instant) {
+        for shared in self.by_backend.values() {
+            shared.state.lock().clients.close_idle_since(cutoff);
+        }
+    }
+
     /// Drops expired connections, and those to backends that are removed, drained, down or part of
     /// a replaced pool. Their open streams still complete. Call about once per second.
     pub(crate) fn prune(&mut self, now: Instant) {
