@@ -70,6 +70,9 @@ impl GossipMachine {
     /// Does the periodic work. Only a review may visit every member.
     fn maintain(&mut self, now: Instant) {
         let pace = self.pace();
+        if !pace.is_full() && self.churn.refutations.is_wave(now) {
+            self.driver.record_lag();
+        }
         self.limit_sync.set_pace(pace);
         self.ownership.routes.set_slowdown(pace.slowdown());
         self.schedule.roster_stale |= self.driver.take_states_changed();
@@ -167,9 +170,7 @@ impl GossipMachine {
     /// Handles a change in a member's state: saves, reports and logs it, and updates the list of
     /// lost peers that this node tries to contact.
     fn apply_member_event(&mut self, now: Instant, event: &MemberChange) {
-        if event.is_new {
-            self.schedule.record_join();
-        }
+        self.churn.record(now, event);
         self.remember_peer(now, event);
         self.emit_member_event(now, event);
         let MemberChange { identity, name, state, rejoined, .. } = event;
@@ -194,7 +195,11 @@ impl GossipMachine {
         match state {
             MemberState::Alive => {
                 self.rejoin.remove_peer(identity.address);
-                self.notify_protocols(now, MemberEvent::Alive(*identity));
+                // A large cluster leaves a former suspect to anti-entropy. Greetings from all nodes
+                // would delay a slow member again.
+                if !event.is_refutation() || self.pace().is_full() {
+                    self.notify_protocols(now, MemberEvent::Alive(*identity));
+                }
             }
             // It may have restarted as a new boot that no other node contacts.
             MemberState::Suspect | MemberState::Failed => {
