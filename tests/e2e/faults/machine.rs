@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 
 use super::step::Version;
 use crate::acme::TIMEOUT;
+use crate::harness::disk::Disk;
 use crate::harness::host::Host;
 use crate::harness::{FAKETIME_LIBRARY, binary, run, try_run};
 
@@ -21,6 +22,7 @@ const GUARD_SCRIPT: &str = "trap '' HUP TERM; read line; kill -KILL 0";
 
 pub(super) struct Machine {
     pub(super) host: Host,
+    pub(super) disk: Disk,
     dir: PathBuf,
     /// The guard and the node's first process.
     children: Mutex<Option<[Child; 2]>>,
@@ -29,10 +31,14 @@ pub(super) struct Machine {
 impl Machine {
     /// The calling thread must have its own mount namespace.
     pub(super) fn new(host: Host, dir: PathBuf, config: &str) -> Machine {
-        fs::create_dir_all(dir.join("disk")).unwrap();
-        mount_tmpfs(&dir.join("disk"));
+        let disk = Disk::mount(dir.join("disk"));
+        Machine::with_disk(host, dir, disk, config)
+    }
+
+    /// `disk` must be mounted at `disk` in `dir`.
+    pub(super) fn with_disk(host: Host, dir: PathBuf, disk: Disk, config: &str) -> Machine {
         fs::write(dir.join("lb.yaml"), config).unwrap();
-        let machine = Machine { host, dir, children: Mutex::default() };
+        let machine = Machine { host, disk, dir, children: Mutex::default() };
         machine.set_clock(0);
         machine.install(Version::Current);
         machine
@@ -45,11 +51,21 @@ impl Machine {
     }
 
     pub(super) fn start(&self) {
+        self.spawn(Command::new(self.dir.join("tidegate")));
+    }
+
+    pub(super) fn start_with_descriptor_limit(&self, limit: usize) {
+        let mut node = Command::new("prlimit");
+        node.arg(format!("--nofile={limit}:{limit}")).arg(self.dir.join("tidegate"));
+        self.spawn(node);
+    }
+
+    /// `node` runs the binary with the arguments that are appended to it.
+    fn spawn(&self, mut node: Command) {
         let mut guard = Command::new("sh");
         guard.args(["-c", GUARD_SCRIPT]).stdin(Stdio::piped()).process_group(0);
         let guard = guard.spawn().unwrap();
         let log = File::options().create(true).append(true).open(self.dir.join("log")).unwrap();
-        let mut node = Command::new(self.dir.join("tidegate"));
         node.args(["run", "--config", "lb.yaml"]).current_dir(&self.dir);
         node.env("LD_PRELOAD", FAKETIME_LIBRARY);
         node.env("FAKETIME_TIMESTAMP_FILE", self.dir.join("clock"));
@@ -111,13 +127,7 @@ impl Machine {
     }
 
     pub(super) fn set_disk_full(&self, is_full: bool) {
-        let filler = self.dir.join("disk/filler");
-        if is_full {
-            let result = io::copy(&mut io::repeat(0), &mut File::create(filler).unwrap());
-            assert_eq!(result.unwrap_err().kind(), io::ErrorKind::StorageFull);
-        } else {
-            fs::remove_file(filler).unwrap();
-        }
+        if is_full { self.disk.fill() } else { self.disk.free() }
     }
 
     pub(super) fn erase_state(&self) {
@@ -190,8 +200,8 @@ impl Drop for Machine {
     fn drop(&mut self) {
         self.kill();
         // The disk disappears with its mount, so keep a copy next to the log.
-        let script = "cp -r disk/state state; umount --lazy disk";
-        let _ = Command::new("sh").args(["-c", script]).current_dir(&self.dir).output();
+        let _ =
+            Command::new("cp").args(["-r", "disk/state", "state"]).current_dir(&self.dir).output();
     }
 }
 

@@ -107,26 +107,29 @@ fn run_kernel_flows(layout: Layout) {
 }
 
 #[test]
-#[ignore = "needs root and Pebble"]
+#[ignore = "release: needs root and Pebble"]
 fn cluster_serves_while_a_node_is_short_of_descriptors() {
     run_shortage(Shortage::Descriptors);
 }
 
 #[test]
-#[ignore = "needs root, Pebble and a loop device"]
+#[ignore = "release: needs root, Pebble and a loop device"]
 fn cluster_serves_while_a_node_has_a_full_disk() {
     run_shortage(Shortage::FullDisk);
 }
 
 #[test]
-#[ignore = "needs root, Pebble and a loop device"]
+#[ignore = "release: needs root, Pebble and a loop device"]
 fn cluster_serves_while_a_node_has_a_stalled_disk() {
     run_shortage(Shortage::StalledDisk);
 }
 
 fn run_shortage(shortage: Shortage) {
-    let tools = [Requirement::Tool("pebble", "pebble"), Requirement::Tool("prlimit", "util-linux")];
-    let Some(_permit) = acquire_permit(&[&Disk::STALLABLE[..], &tools].concat()) else { return };
+    let tools = [Requirement::Tool("prlimit", "util-linux")];
+    let Some(_permit) = acquire_permit(&[&REQUIREMENTS[..], &Disk::STALLABLE, &tools].concat())
+    else {
+        return;
+    };
     isolated(|| shortages::run(shortage));
 }
 

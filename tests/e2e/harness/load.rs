@@ -27,6 +27,15 @@ pub(crate) struct Record {
     pub(crate) result: Result<String, String>,
 }
 
+/// Sends a request body of `bytes` except for its last byte, so that a node which buffers requests
+/// keeps it in memory. The node may reset the connection meanwhile.
+pub(crate) fn start_upload(address: SocketAddr, bytes: usize) -> TcpStream {
+    let mut stream = TcpStream::connect(address).unwrap();
+    let headers = format!("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: {bytes}\r\n\r\n");
+    let _ = stream.write_all(&[headers.as_bytes(), &vec![b'a'; bytes - 1]].concat());
+    stream
+}
+
 /// Sends a request on a new connection and returns the backend's name.
 pub(crate) fn send_request(address: SocketAddr, path: &str) -> Result<String, String> {
     let describe_error = |operation: &str, error: std::io::Error| format!("{operation}: {error}");

@@ -12,6 +12,7 @@ mod environment;
 mod failures;
 mod http3;
 mod jwt_keys;
+mod memory;
 mod mirror;
 mod old_processes;
 mod overload;

@@ -16,6 +16,7 @@ use crate::harness::host::Host;
 use crate::harness::node::{DEFAULT_TIMEOUT, Node, http_get};
 use crate::harness::{Requirement, acquire_permit, free_port, report, report_missing, wait_until};
 
+mod cache;
 mod headroom;
 
 const MIB: u64 = 1024 * 1024;

@@ -2,9 +2,6 @@
 
 use std::fmt::Write as _;
 use std::fs::{self, File};
-use std::io;
-use std::path::PathBuf;
-use std::process::Command;
 use std::time::Instant;
 
 use serde_json::Value;
@@ -13,7 +10,8 @@ use tidegate_base::common::{stable_hash, time};
 use super::super::site::{Member, REQUIREMENTS, Site, TIMEOUT, rules};
 use super::{QUOTA, restore};
 use crate::earlier_releases::previous_release;
-use crate::harness::{Requirement, acquire_permit, paced, report, run, wait_until_with_message};
+use crate::harness::disk::Disk;
+use crate::harness::{Requirement, acquire_permit, paced, report, wait_until_with_message};
 
 const FILE: &str = "changes.log";
 
@@ -74,7 +72,7 @@ fn standalone_node_keeps_its_changes_through_a_full_disk_an_upgrade_and_a_crash(
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = Site::start(0);
     let node = add_standalone_host(&mut site);
-    let disk = SmallDisk::mount(node.state_path(""));
+    let disk = Disk::mount(node.state_path(""));
     node.start();
     node.wait_for(|status| status["ready"] == true);
     node.edit_config("254:81", "254:82");
@@ -173,34 +171,6 @@ fn full_history_is_queried_and_copied_to_a_new_node() {
         let output = node.run(&format!("events --since 366d {filter}"));
         report(&format!("`events {filter}` lists {expected} changes in {:.2?}", started.elapsed()));
         assert_eq!(output.text.lines().count(), expected);
-    }
-}
-
-/// A file system that a test can fill.
-struct SmallDisk(PathBuf);
-
-impl SmallDisk {
-    fn mount(dir: PathBuf) -> Self {
-        fs::create_dir(&dir).unwrap();
-        let options = ["-t", "tmpfs", "-o", "size=8m,mode=700", "tmpfs"];
-        run(Command::new("mount").args(options).arg(&dir), TIMEOUT);
-        SmallDisk(dir)
-    }
-
-    fn fill(&self) {
-        let result =
-            io::copy(&mut io::repeat(0), &mut File::create(self.0.join("filler")).unwrap());
-        assert_eq!(result.unwrap_err().kind(), io::ErrorKind::StorageFull);
-    }
-
-    fn free(&self) {
-        fs::remove_file(self.0.join("filler")).unwrap();
-    }
-}
-
-impl Drop for SmallDisk {
-    fn drop(&mut self) {
-        let _ = Command::new("umount").arg("--lazy").arg(&self.0).output();
     }
 }
 
