@@ -103,7 +103,8 @@ fn move_resets_the_connections_that_it_cannot_carry() {
             lab.block_copies(1);
         }
         let connection = lab.connect(target).unwrap();
-        Failure::Move.inject(&mut lab, 0);
+        // The standby may be unable to pass the command to the holder.
+        lab.wait("the address moves", || lab.cli(0, &format!("ips move {V4} n1")).0);
         assert_both_ends_reset(&lab, &connection);
     }
 }
