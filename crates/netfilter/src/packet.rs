@@ -3,15 +3,14 @@
 use std::net::{IpAddr, SocketAddr};
 
 use etherparse::{
-    IpFragOffset, IpNumber, Ipv6FragmentHeader, Ipv6Header, LaxIpSlice, PacketBuilder, TcpHeader,
+    IpFragOffset, IpNumber, Ipv6FragmentHeader, Ipv6Header, LaxIpSlice, TcpHeader,
     TcpOptionElement, TcpSlice, UdpSlice,
 };
 
 use crate::dns;
 use crate::flow::{FlowKey, Protocol};
-use crate::segment::Content;
+use crate::segment::{Content, build_segment};
 
-const HOP_LIMIT: u8 = 64;
 const ICMP_HEADER_LENGTH: usize = 8;
 /// The payload of a fragment that fits IPv6's minimum MTU of 1,280 bytes.
 const FRAGMENT_PAYLOAD: usize = 1232;
@@ -147,19 +146,4 @@ fn key_of(ip: &LaxIpSlice<'_>) -> Option<FlowKey> {
         client: SocketAddr::new(ip.source_addr(), u16::from_be_bytes([a, b])),
         listener: SocketAddr::new(ip.destination_addr(), u16::from_be_bytes([c, d])),
     })
-}
-
-pub(crate) fn build_segment(from: IpAddr, to: IpAddr, header: TcpHeader) -> Option<Vec<u8>> {
-    let builder = match (from, to) {
-        (IpAddr::V4(from), IpAddr::V4(to)) => {
-            PacketBuilder::ipv4(from.octets(), to.octets(), HOP_LIMIT)
-        }
-        (IpAddr::V6(from), IpAddr::V6(to)) => {
-            PacketBuilder::ipv6(from.octets(), to.octets(), HOP_LIMIT)
-        }
-        _ => return None,
-    };
-    let mut bytes = Vec::new();
-    builder.tcp_header(header).write_to_vec(&mut bytes, &[]).ok()?;
-    Some(bytes)
 }

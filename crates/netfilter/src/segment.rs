@@ -1,13 +1,13 @@
 //! The segments that the node sends into a TCP connection, and the segments that it captures from
 //! one. Conntrack does not reveal sequence numbers, so the node learns them from the ends.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
-use etherparse::{TcpHeader, TcpOptionElement, TcpSlice};
+use etherparse::{PacketBuilder, TcpHeader, TcpOptionElement, TcpSlice};
 
 use crate::flow::{FlowCopy, FlowKey};
-use crate::packet::build_segment;
 
+const HOP_LIMIT: u8 = 64;
 /// Receivers ignore the window of these segments, but a zero would shorten a firewall's timeout.
 const MIN_WINDOW: u16 = 1;
 /// Conntrack sees a new handshake if a SYN-ACK acknowledges the last SYN. That number is 1 after a
@@ -155,4 +155,19 @@ impl Content {
             }),
         }))
     }
+}
+
+pub(crate) fn build_segment(from: IpAddr, to: IpAddr, header: TcpHeader) -> Option<Vec<u8>> {
+    let builder = match (from, to) {
+        (IpAddr::V4(from), IpAddr::V4(to)) => {
+            PacketBuilder::ipv4(from.octets(), to.octets(), HOP_LIMIT)
+        }
+        (IpAddr::V6(from), IpAddr::V6(to)) => {
+            PacketBuilder::ipv6(from.octets(), to.octets(), HOP_LIMIT)
+        }
+        _ => return None,
+    };
+    let mut bytes = Vec::new();
+    builder.tcp_header(header).write_to_vec(&mut bytes, &[]).ok()?;
+    Some(bytes)
 }
