@@ -198,6 +198,11 @@ impl Claim {
             && self.unreplicated() == 0
     }
 
+    /// Whether any request has waited for at least `duration`.
+    pub(super) fn has_waited(&self, now: Instant, duration: Duration) -> bool {
+        self.waiting.front().is_some_and(|waiter| now >= waiter.since + duration)
+    }
+
     /// Drops tokens and requests that have timed out, and returns those requests.
     pub(super) fn expire(
         &mut self,

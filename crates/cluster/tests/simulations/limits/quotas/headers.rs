@@ -90,10 +90,11 @@ fn parallel_requests_beyond_the_lease_include_the_usage_of_other_nodes() {
     assert_eq!((harness.totals.admitted, harness.advertised), (30, Some(70)));
 }
 
+/// A quota of an hour or more waits for its owner, so its response states the local count instead.
 #[test]
 fn backup_supplies_the_count_if_the_owner_is_killed() {
     for node in [1, 2] {
-        let mut harness = advertising(LAN, daily_window(100));
+        let mut harness = advertising(LAN, bucket(100.0, 1800.0));
         let client = client_with_usage(&mut harness);
         harness.kill(0);
         assert_eq!(remaining(&mut harness, node, client), 89);
