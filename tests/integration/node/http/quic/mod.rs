@@ -218,6 +218,7 @@ async fn restarted_node_resets_the_connections_that_it_has_lost() {
     let settings = dirs.each_ref().map(|dir| format!("state_dir: {}", dir.path().display()));
     let crashed = Site::with_settings(HTTP3, &settings[0]).await;
     let [key, copy] = dirs.each_ref().map(|dir| dir.path().join("quic-reset.key"));
+    wait_until("the key is saved", async || key.exists()).await;
     std::fs::copy(key, copy).unwrap();
     let restarted = Site::with_settings(HTTP3, &settings[1]).await;
 
