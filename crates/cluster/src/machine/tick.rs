@@ -193,19 +193,22 @@ impl GossipMachine {
             }
         }
         match state {
-            MemberState::Alive => {
-                self.rejoin.remove_peer(identity.address);
-                // A large cluster leaves a former suspect to anti-entropy. Greetings from all nodes
-                // would delay a slow member again.
-                if !event.is_refutation() || self.pace().is_full() {
-                    self.notify_protocols(now, MemberEvent::Alive(*identity));
-                }
-            }
+            MemberState::Alive => self.rejoin.remove_peer(identity.address),
             // It may have restarted as a new boot that no other node contacts.
             MemberState::Suspect | MemberState::Failed => {
                 self.rejoin.record_lost(now, identity.address)
             }
             MemberState::Left => self.rejoin.record_left(identity.address),
+        }
+        // A large cluster greets a member only when it appears, even as a suspect. Greetings from
+        // all nodes after each refutation would delay a slow member again.
+        let needs_greeting = if self.pace().is_full() {
+            *state == MemberState::Alive
+        } else {
+            state.is_active() && (event.is_new || *rejoined)
+        };
+        if needs_greeting {
+            self.notify_protocols(now, MemberEvent::Alive(*identity));
         }
     }
 
