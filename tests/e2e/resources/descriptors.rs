@@ -3,7 +3,10 @@
 use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream, UdpSocket};
+use std::os::unix::fs::symlink;
 use std::process::Command;
+use std::thread;
+use std::time::Duration;
 
 use crate::harness::backend::Backend;
 use crate::harness::certs::Certs;
@@ -156,6 +159,27 @@ fn files_stay_usable_without_descriptors_and_are_read_again_without_a_signal() {
     wait_for_status(401);
     let log = node.log();
     assert!(!log.contains("503 within") && !log.contains("expires within"), "{log}");
+}
+
+#[test]
+#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+fn permanent_read_error_is_retried_quietly() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
+    let web = free_loopback_addr();
+    let rule = format!("{{ listen: '{web}', protocol: http, routes: [{{ respond: 200 }}] }}");
+    let node = Node::start(Host::local(), "n", &format!("rules: [{rule}]"));
+    node.wait_ready();
+    // Unlike a file without permissions, a link to itself is also unreadable for root.
+    let path = node.config_path();
+    symlink(&path, path.with_extension("new")).unwrap();
+    fs::rename(path.with_extension("new"), &path).unwrap();
+    node.signal(libc::SIGHUP);
+    node.wait_for_log("reload rejected");
+    // The file watcher may cause one more reload. The attempts are due after 1, 3 and 7 s.
+    thread::sleep(Duration::from_secs(4));
+    let rejected = node.log().matches("reload rejected").count();
+    thread::sleep(Duration::from_secs(5));
+    assert_eq!(node.log().matches("reload rejected").count(), rejected);
 }
 
 /// Starts a node with `rules` and a limit of [`LIMIT`] descriptors. Also returns its process ID.

@@ -155,7 +155,7 @@ impl QueryServer {
             PeerQuery::DeleteFallback(name) => {
                 to_json(&self.api.commands.renewals.delete_local_fallback(&name).await)
             }
-            PeerQuery::HasFallbacks => to_json(&!self.fallbacks.in_use().is_empty()),
+            PeerQuery::HasFallbacks => to_json(&self.fallbacks.has_entries_for_peers()),
             PeerQuery::Topics => to_json(&*self.api.node.topics.lock()),
             PeerQuery::OverridesHash => to_json(&self.delivery.overrides.digest().hash),
             PeerQuery::Time => to_json(&time::unix_ms()),

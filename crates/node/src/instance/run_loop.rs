@@ -88,6 +88,7 @@ impl Node {
             // Loading a large configuration takes more memory than running it.
             release_free_memory();
             self.changes.files.saved_lists.mark_changed();
+            let mut is_reread = false;
             let event = tokio::select! {
                 name = reload_signals.recv() => RunEvent::Reload(Trigger::Automatic, name),
                 trigger = requests.reload_requested() => RunEvent::Reload(trigger, "`tidegate reload`"),
@@ -103,8 +104,20 @@ impl Node {
                 name = stop_signals.recv() => RunEvent::Stop(name),
                 () = self.leave_requested() => RunEvent::Stop("`tidegate leave`"),
                 request = requests.upgrade_requested() => RunEvent::Upgrade(request),
-                () = wait_until(self.changes.files.rereads.next_attempt()) => self.reread_event(),
+                () = wait_until(self.changes.files.rereads.next_attempt()) => {
+                    is_reread = true;
+                    self.reread_event()
+                }
             };
+            if is_reread && config.watcher.is_some() && matches!(event, RunEvent::Reload(..)) {
+                let is_known_failure = tokio::select! {
+                    is_known = Box::pin(self.changes.reloader.fails_as_before(config.path)) => is_known,
+                    name = stop_signals.recv() => break tracing::info!(target: LOG_TARGET, why = name, "stop"),
+                };
+                if is_known_failure {
+                    continue;
+                }
+            }
             match event {
                 RunEvent::Reload(trigger, _) if config.watcher.is_none() => tokio::select! {
                     () = self.changes.reloader.reload_without_file(trigger) => {}

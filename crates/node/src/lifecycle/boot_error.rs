@@ -1,5 +1,6 @@
 //! The errors of starting a node and of applying a plan.
 
+use tidegate_base::common::file;
 use tidegate_cluster::ClusterError;
 use tidegate_net::{ResolveError, port_in_use_hint};
 
@@ -84,4 +85,40 @@ pub enum BootError {
     /// Taking over from the running process in a binary upgrade.
     #[error("{0}")]
     Takeover(String),
+}
+
+impl BootError {
+    /// Whether a listener or an access log lacked file descriptors or memory, so that the same plan
+    /// can succeed later.
+    pub(crate) fn is_resource_exhaustion(&self) -> bool {
+        match self {
+            BootError::Listen(listen) => file::is_resource_exhaustion(&listen.error),
+            BootError::Build(build::BuildError::AccessLog(error)) => {
+                file::is_resource_exhaustion(error)
+            }
+            _ => false,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+
+    use rustix::io::Errno;
+
+    use super::*;
+
+    #[test]
+    fn only_a_shortage_counts_as_resource_exhaustion() {
+        for (code, expected) in [(Errno::MFILE, true), (Errno::NOMEM, true), (Errno::ACCESS, false)]
+        {
+            let error = || io::Error::from_raw_os_error(code.raw_os_error());
+            let listen =
+                BootError::Listen(ListenError::tcp("127.0.0.1:1".parse().unwrap(), error()));
+            let log = BootError::Build(build::BuildError::AccessLog(error()));
+            assert_eq!(listen.is_resource_exhaustion(), expected, "{listen}");
+            assert_eq!(log.is_resource_exhaustion(), expected, "{log}");
+        }
+    }
 }

@@ -6,12 +6,13 @@ use std::os::fd::AsFd as _;
 use std::os::unix::fs::{FileTypeExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
+use tidegate_base::common::file::is_resource_exhaustion;
 use tidegate_base::common::redact::redact_path;
 
 /// The mode of a new log, which has client addresses, user names and URLs.
 const MODE: u32 = 0o640;
 
-/// Opens `path` for appending. Errors name the path.
+/// Opens `path` for appending. Errors name the path, except for a lack of descriptors or memory.
 pub(super) fn open(path: &Path) -> io::Result<File> {
     // Opening a named pipe for reading too avoids waiting for its reader, which would block startup,
     // reloads and shutdown.
@@ -24,6 +25,10 @@ pub(super) fn open(path: &Path) -> io::Result<File> {
     }
     let opened = options.open(path);
     opened.or_else(|error| dup_standard_stream(path).unwrap_or(Err(error))).map_err(|error| {
+        // A reload recognizes a shortage by its error code, which a new message would hide.
+        if is_resource_exhaustion(&error) {
+            return error;
+        }
         let hint = match error.kind() {
             ErrorKind::ReadOnlyFilesystem => {
                 "; under systemd, use /var/log/tidegate or add the directory to `ReadWritePaths=`"

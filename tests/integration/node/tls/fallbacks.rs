@@ -209,6 +209,66 @@ async fn new_node_gets_the_fallbacks_that_it_needs_and_no_configured_certificate
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn node_that_was_down_learns_of_a_deletion_from_a_restarted_peer() {
+    let (ca, dir) = (TestCa::new(), tempfile::tempdir().unwrap());
+    let old = ca.issue(&["a.test", "b.test"]);
+    let (first, second, keys) = (unique_host(), unique_host(), dir.path().join("keys"));
+    tidegate_cli::setup::keys::generate(&keys).unwrap();
+    let state = |host: Ipv4Addr| dir.path().join(host.to_string());
+    let config = |host: Ipv4Addr, rule: String| {
+        let addresses = format!("bind_addr: '{host}:9090', peers: ['{first}:9090']");
+        let cluster = format!("node_name: n{}, keys_file: {keys:?}, {addresses}", host.to_bits());
+        format!("state_dir: {:?}\ncluster: {{ {cluster} }}\n{rule}", state(host))
+    };
+    let switched = |host: Ipv4Addr| config(host, acme_rule(host, "domains: [a.test, b.test]"));
+    let running = TestNode::start(first, &config(first, rule(first, &[&old]))).await;
+    assert_eq!(running.reload(&switched(first)).await, ReloadOutcome::Applied);
+    let stopped = TestNode::start(second, &switched(second)).await;
+    let saved = state(second).join("fallback-certificates.json");
+    let has_chain = || fs::read_to_string(&saved).is_ok_and(|text| text.contains("\"chain\":[\""));
+    wait_until("the fallback is saved", async || has_chain()).await;
+    drop(stopped);
+    wait_until_released(second, &state(second)).await;
+
+    let client = Client::new(running.address(9900).to_string().parse().unwrap(), None);
+    let fallback = json!({ "name": "a.test", "fallback": true });
+    // The command may report the stopped node.
+    let _ = client.run_command(CommandKind::DeleteCertificate, &fallback).await;
+    assert!(!serves(&running, &ca, "a.test", &old).await);
+    drop(running);
+    wait_until_released(first, &state(first)).await;
+    let restarted = TestNode::start(first, &switched(first)).await;
+    let returned = TestNode::start(second, &switched(second)).await;
+    wait_until("the deletion has arrived", async || !serves(&returned, &ca, "a.test", &old).await)
+        .await;
+    assert!(serves(&returned, &ca, "b.test", &old).await);
+    assert!(!serves(&restarted, &ca, "a.test", &old).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn on_demand_rule_inherits_only_from_a_rule_with_its_address_at_a_restart() {
+    let ca = TestCa::new();
+    let old = ca.issue(&["a.test"]);
+    for is_renamed in [true, false] {
+        let (host, state) = (unique_host(), tempfile::tempdir().unwrap());
+        let with_state = |rule: String| format!("state_dir: {:?}\n{rule}", state.path());
+        let server = TestNode::start(host, &with_state(rule(host, &[&old]))).await;
+        let saved = state.path().join("fallback-certificates.json");
+        wait_until("the certificate is saved", async || saved.exists()).await;
+        drop(server);
+        wait_until_released(host, state.path()).await;
+        let host = if is_renamed { host } else { unique_host() };
+        let names = format!("domains: [b.test], on_demand: {{ ask: 'http://{host}:14001/' }}");
+        let public = acme_rule(host, &names).replace("name: web", "name: public");
+        let server = TestNode::start(host, &with_state(public)).await;
+        let list: Certificates = server.get_json("/api/v1/certificates").await;
+        let is_kept =
+            list.certificates.iter().any(|listed| listed.fallback && listed.serial.is_some());
+        assert_eq!(is_kept, is_renamed);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn name_keeps_its_certificate_until_it_has_an_on_demand_one() {
     let (ca, host) = (TestCa::new(), unique_host());
     let [old, issued] = [(); 2].map(|()| ca.issue(&["a.test"]));

@@ -100,6 +100,30 @@ impl Reloader {
         Some(caller::scope(self.reload_status.take_caller(), reload).await)
     }
 
+    /// Reads the files again, and returns whether they fail with the error that is already reported.
+    /// A permanent read error would otherwise cause a logged and counted reload on every attempt.
+    pub(crate) async fn fails_as_before(&self, path: &Path) -> bool {
+        let _guard = self.reload_lock.lock().await;
+        let reason = match self.load(path).await {
+            Ok(Ok(loaded)) => self.error_in_other_files(&loaded.plan),
+            Ok(Err(errors)) => Some(errors.to_string()),
+            Err(_) => None,
+        };
+        reason.is_some() && reason == self.reload_status.status().error
+    }
+
+    /// The error in the gossip keys or the shared rules' files with which a reload of `plan` would fail.
+    fn error_in_other_files(&self, plan: &tidegate_config::Plan) -> Option<String> {
+        if let Err(error) = self.files.reload_keys(Trigger::Automatic) {
+            self.set_needs_reread(self.files.rereads.is_pending(FileSet::GossipKeys));
+            return Some(keys_file_error(&error));
+        }
+        let shared = self.shared_config.as_ref()?;
+        let (combined, failures) = ReadFailures::during(|| shared.with_active_rules(plan));
+        self.set_needs_reread(combined.is_err() && !failures.is_empty());
+        combined.err().map(|errors| errors.to_string())
+    }
+
     /// Loads the configuration on another thread, because the control thread must keep serving probes.
     async fn load(&self, path: &Path) -> LoadResult {
         let file = path.to_owned();
@@ -157,7 +181,7 @@ impl Reloader {
             if keys_result.is_ok() { FileFingerprints::default() } else { fingerprints };
         if let Err(error) = keys_result {
             self.set_needs_reread(self.files.rereads.is_pending(FileSet::GossipKeys));
-            return self.reject_reload(&format_args!("`cluster.keys_file`: {error}"));
+            return self.reject_reload(&keys_file_error(&error));
         }
         if let Err(error) = default_dir::follow_boot(&self.node.config.boot_plan, &mut plan) {
             return self.reject_reload(&error);
@@ -276,7 +300,10 @@ impl Reloader {
                 tracing::info!(target: LOG_TARGET, digest = &digest[..12.min(digest.len())], "reloaded");
                 ReloadOutcome::Applied
             }
-            Err(error) => self.reject_reload(&error),
+            Err(error) => {
+                self.set_needs_reread(error.is_resource_exhaustion());
+                self.reject_reload(&error)
+            }
         }
     }
 
@@ -334,6 +361,10 @@ impl Reloader {
         self.reload_status.record_rejected(reason);
         ReloadOutcome::Rejected
     }
+}
+
+fn keys_file_error(error: &str) -> String {
+    format!("`cluster.keys_file`: {error}")
 }
 
 fn log_changes(changes: &ConfigChanges) {

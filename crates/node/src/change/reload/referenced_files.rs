@@ -34,6 +34,7 @@ pub(crate) struct FileRefresher {
 }
 
 /// A file whose previous content stays in use.
+#[derive(PartialEq)]
 pub(crate) struct Rejection {
     kind: FileKind,
     cause: String,
@@ -173,8 +174,14 @@ impl FileRefresher {
                 }
             }
         }
+        // The attempts after a failed read log only errors that have changed.
+        let is_repeated = trigger == Trigger::Automatic
+            && self.rereads.is_pending(FileSet::Referenced)
+            && *self.rejections.lock() == rejections;
         self.rereads.record(FileSet::Referenced, needs_reread, time::now());
-        log_rejections(&rejections);
+        if !is_repeated {
+            log_rejections(&rejections);
+        }
         let is_rejected = !rejections.is_empty();
         let previous = std::mem::replace(&mut *self.rejections.lock(), rejections);
         if is_rejected {

@@ -40,7 +40,7 @@ pub(crate) enum PeerQuery {
     },
     /// A request to delete the fallback certificate for this name. The response is whether there was one.
     DeleteFallback(String),
-    /// Whether the node serves any fallback certificate.
+    /// Whether the node serves any fallback certificate, or remembers the deletion of one.
     HasFallbacks,
     /// The sender's latest records for the history of changes.
     NewChanges(Vec<String>),

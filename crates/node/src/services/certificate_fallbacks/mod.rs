@@ -4,6 +4,7 @@
 //! The plan always contains the configured certificates. A fallback ranks below them in the
 //! terminator, so its replacement takes over as soon as it is valid, without a timer.
 
+mod deletions;
 mod peers;
 mod selection;
 mod store;
@@ -22,9 +23,10 @@ use tidegate_net::tls::{ManagedCertificates, ServedPlan};
 use tidegate_proxy::{Rule, RuleSpec, Snapshot};
 use tokio::task::spawn_blocking;
 
+use self::deletions::Deletion;
 pub(crate) use self::peers::open_channel;
 use self::selection::{AcmeNames, Fallbacks};
-use self::store::{CertificatesByRule, FallbackStore, NamesByRule, restore};
+use self::store::{AddressesByRule, CertificatesByRule, FallbackStore, NamesByRule, restore};
 pub(crate) use self::store::{SavedCertificate, load_saved};
 use super::acme::{Acme, stored_plans};
 use super::{
@@ -85,12 +87,20 @@ impl CertificateFallbacks {
         }
         let running = self.node.config.snapshot();
         if running.rules.is_empty() {
-            follow_renames(&mut self.file.source().fallbacks.lock(), next);
+            let addresses = self.file.source().addresses.lock().clone();
+            follow_renames(&mut self.file.source().fallbacks.lock(), &addresses, next);
         }
         let (mut configured, mut by_rule) = (BTreeMap::new(), BTreeMap::new());
         let mut acme_names = NamesByRule::new();
+        let mut addresses = AddressesByRule::new();
         for (old, new) in pair_rules(&running, next.rules.iter().map(|rule| &*rule.plan)) {
             let fallbacks = Vec::from_iter(self.fallbacks_for(old, new).all().cloned());
+            if !fallbacks.is_empty()
+                || !new.certificate_files().is_empty()
+                || !new.acme_names.is_empty()
+            {
+                addresses.insert(new.name.clone(), new.listen.clone());
+            }
             if !fallbacks.is_empty() {
                 by_rule.insert(new.name.clone(), fallbacks);
             }
@@ -102,7 +112,7 @@ impl CertificateFallbacks {
             }
         }
         install_certificates(next, &by_rule);
-        if self.file.source().replace(configured, by_rule, acme_names) {
+        if self.file.source().replace(configured, by_rule, acme_names, addresses) {
             self.file.mark_changed();
         }
     }
@@ -129,6 +139,12 @@ impl CertificateFallbacks {
         in_use
     }
 
+    /// Whether a starting peer can get any fallbacks or deletions from this node.
+    pub(crate) fn has_entries_for_peers(&self) -> bool {
+        let has_deletions = !self.file.source().deletions.lock().is_empty();
+        has_deletions || !self.in_use().is_empty()
+    }
+
     /// Stops serving the fallbacks for `name`, and returns whether there were any.
     pub(crate) async fn delete(&self, name: &str) -> bool {
         self.deleted_names.lock().insert(name.to_owned());
@@ -137,6 +153,9 @@ impl CertificateFallbacks {
             return false;
         }
         let guard = self.listeners.lock().await;
+        for (_, served) in self.in_use().iter().filter(|(_, served)| is_named(served)) {
+            self.file.source().apply_deletion(Deletion::new(name, served, time::unix_ms()));
+        }
         for fallbacks in self.file.source().fallbacks.lock().values_mut() {
             fallbacks.retain(|served| !is_named(served));
         }
@@ -326,13 +345,26 @@ impl Service for Arc<CertificateFallbacks> {
 }
 
 /// Offers the `certificates` of the rules that `next` lacks to its TLS rules that have none. Another
-/// process or node may have served them under another name.
-fn follow_renames(certificates: &mut CertificatesByRule, next: &Snapshot) {
+/// process or node may have served them under another name, on the given `addresses`.
+fn follow_renames(
+    certificates: &mut CertificatesByRule,
+    addresses: &AddressesByRule,
+    next: &Snapshot,
+) {
     let names: HashSet<_> = next.rules.iter().map(|rule| &rule.plan.name).collect();
-    let removed = certificates.extract_if(.., |name, _| !names.contains(name));
-    let orphans = Vec::from_iter(removed.flat_map(|(_, certificates)| certificates));
+    let removed = Vec::from_iter(certificates.extract_if(.., |name, _| !names.contains(name)));
     for rule in next.rules.iter().filter(|rule| rule.tls.is_some()) {
-        certificates.entry(rule.plan.name.clone()).or_insert_with(|| orphans.clone());
+        let mut offered: Vec<ServedPlan> = Vec::new();
+        for (name, orphans) in &removed {
+            let shares_address = addresses
+                .get(name)
+                .is_some_and(|old| old.iter().any(|address| rule.plan.listen.contains(address)));
+            // An on-demand rule keeps every name, so it would also serve those of a deleted rule.
+            if shares_address || !rule.plan.acme_on_demand {
+                offered.extend(orphans.iter().cloned());
+            }
+        }
+        certificates.entry(rule.plan.name.clone()).or_insert(offered);
     }
 }
 

@@ -15,7 +15,7 @@ use tidegate_config::Plan;
 use tidegate_net::tls::ServedPlan;
 
 use super::CertificateFallbacks;
-use super::store::{SavedCertificate, restore};
+use super::store::{SavedCertificate, addresses_in, deletions_in, restore};
 use crate::barrier::StartupTopic;
 use crate::peers::peer_calls::{PeerError, PeerQuery};
 use crate::peers::peer_channels;
@@ -29,12 +29,16 @@ pub(crate) fn open_channel(plan: &Plan) -> Result<Option<Arc<Channel>>, rustls::
     peer_channels::open(PROTOCOL, plan)
 }
 
-/// Responds to each request on `channel` with the fallbacks in use.
+/// Responds to each request on `channel` with the fallbacks in use and the deletions.
 pub(super) async fn serve(channel: Arc<Channel>, fallbacks: Weak<CertificateFallbacks>) {
     let handler = move |_: Option<()>, _: Bytes| {
-        let in_use = fallbacks.upgrade().map(|fallbacks| fallbacks.in_use()).unwrap_or_default();
-        let saved = in_use.iter().map(|(rule, served)| SavedCertificate::new(rule, served));
-        let payload = serde_json::to_vec(&Vec::from_iter(saved)).unwrap_or_default();
+        let mut saved: Vec<SavedCertificate> = Vec::new();
+        if let Some(fallbacks) = fallbacks.upgrade() {
+            let in_use = fallbacks.in_use();
+            saved.extend(in_use.iter().map(|(rule, served)| SavedCertificate::new(rule, served)));
+            fallbacks.file.source().complete(&mut saved);
+        }
+        let payload = serde_json::to_vec(&saved).unwrap_or_default();
         std::future::ready(((), Bytes::from(payload)))
     };
     channel.serve(handler).await;
@@ -56,22 +60,29 @@ impl CertificateFallbacks {
         serde_json::from_slice(&payload).ok()
     }
 
-    /// Serves those of a peer's `saved` certificates that the rules need.
+    /// Applies the deletions in a peer's `saved` entries, and serves the certificates that the rules need.
     async fn adopt(&self, saved: &[SavedCertificate]) {
         // A starting node already holds this lock.
         let _guard = match self.node.phase.is_serving() {
             true => Some(self.listeners.lock().await),
             false => None,
         };
+        for deletion in deletions_in(saved) {
+            self.file.source().apply_deletion(deletion);
+        }
+        let deletions = self.file.source().deletions.lock().clone();
         let mut received = restore(saved);
         // The peer may have responded just before the command that deletes a fallback reached it.
         let deleted = self.deleted_names.lock().clone();
         for certificates in received.values_mut() {
             certificates
                 .retain(|served| !served.server_names().iter().any(|name| deleted.contains(name)));
+            // The peer may also have been down during that command.
+            certificates
+                .retain(|served| !deletions.iter().any(|deletion| deletion.applies_to(served)));
         }
         let running = self.node.config.snapshot();
-        super::follow_renames(&mut received, &running);
+        super::follow_renames(&mut received, &addresses_in(saved), &running);
         self.file.source().add(received);
         self.install(&running);
         // The installation finds no change, because the store already has the certificates.

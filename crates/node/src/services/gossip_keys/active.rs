@@ -45,7 +45,10 @@ impl GossipKeys {
         let Some(path) = self.keys_file() else { return Ok(()) };
         let _guard = self.change_lock.lock();
         let result = self.apply_file(path);
-        if let Err(error) = &result {
+        // An unreadable file is read again every few seconds, so each error is logged once.
+        if let Err(error) = &result
+            && self.error().as_ref() != Some(error)
+        {
             tracing::error!(target: LOG_TARGET, "keeping the previous gossip keys: {error}");
         }
         *self.file_error.lock() = result.clone().err();
