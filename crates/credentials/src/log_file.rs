@@ -42,9 +42,10 @@ impl LogFile {
     }
 
     pub(crate) fn append(&mut self, entries: &[Entry]) -> Result<(), DiskError> {
-        let database = match self.database.take() {
-            Some(database) if database.is_writable() => database,
-            _ => Database::open(&self.path)?,
+        // A view stays open if this fails, because opening it again can require a repair.
+        let database = match self.database.take_if(|database| database.is_writable()) {
+            Some(database) => database,
+            None => Database::open(&self.path)?,
         };
         database.append(entries)?;
         self.database = Some(database);
