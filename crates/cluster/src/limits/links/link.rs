@@ -20,6 +20,8 @@ pub(super) const INITIAL_TIMEOUT: Duration = Duration::from_millis(250);
 /// Silence before a peer is lost, less four round trips. It leaves a request time to reach a
 /// stand-in before its maximum wait of 2.5 s ends.
 pub(in crate::limits) const LOSS_TIMEOUT: Duration = Duration::from_millis(2200);
+/// The same in a large cluster, where a stand-in needs longer to notice further silent nodes.
+const PACED_LOSS_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Silence before a response is late, plus two round trips. It allows four attempts.
 const LATE_AFTER: Duration = Duration::from_millis(35);
 /// Retransmission interval for an unresponsive peer.
@@ -79,14 +81,15 @@ impl Link {
         self.waiting_since.is_some_and(|since| now >= since + allowed)
     }
 
-    pub(super) fn loss_timeout(&self) -> Duration {
-        LOSS_TIMEOUT.saturating_sub(self.rtt.map_or(Duration::ZERO, |rtt| 4 * rtt.smoothed))
+    pub(super) fn loss_timeout(&self, pace: Pace) -> Duration {
+        let timeout = if pace.is_full() { LOSS_TIMEOUT } else { PACED_LOSS_TIMEOUT };
+        timeout.saturating_sub(self.rtt.map_or(Duration::ZERO, |rtt| 4 * rtt.smoothed))
     }
 
     /// Records that the peer has missed its [deadline](Link::deadline).
-    pub(super) fn record_timeout(&mut self, now: Instant) {
+    pub(super) fn record_timeout(&mut self, now: Instant, pace: Pace) {
         let lost_at = match self.liveness {
-            Liveness::Responsive => self.waiting_since.unwrap_or(now) + self.loss_timeout(),
+            Liveness::Responsive => self.waiting_since.unwrap_or(now) + self.loss_timeout(pace),
             Liveness::Slow { lost_at } => lost_at,
             Liveness::Lost => return,
         };

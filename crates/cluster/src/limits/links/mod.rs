@@ -139,7 +139,7 @@ impl Links {
 
     /// How long `peer` may be silent before it is lost.
     pub(super) fn loss_timeout(&self, peer: Actor) -> Duration {
-        self.peers.get(&peer).map_or(LOSS_TIMEOUT, Link::loss_timeout)
+        self.peers.get(&peer).map_or(LOSS_TIMEOUT, |link| link.loss_timeout(self.timing.pace))
     }
 
     /// How long `peer` may be silent before it is unresponsive.
@@ -283,7 +283,7 @@ impl Links {
         for peer in &self.waiting {
             let Some(link) = self.peers.get_mut(peer) else { continue };
             if link.deadline(self.timing).is_some_and(|deadline| now >= deadline) {
-                link.record_timeout(now);
+                link.record_timeout(now, self.timing.pace);
                 self.unresponsive.insert(*peer);
                 failed.extend(link.take_pending(*peer));
             }

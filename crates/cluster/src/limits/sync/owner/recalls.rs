@@ -326,9 +326,12 @@ impl Owner {
         }
         let local = cx.tables.local();
         let is_awaited = |node| {
-            // A paused node may have unreported tokens. A request to a stand-in has no time left for it.
+            // A paused node may have unreported tokens. But a request that has waited for a former
+            // owner has no time left for it.
             if !cx.is_responsive(node) {
-                return cx.waits_for(key.0, node) && cx.tables.is_primary(key);
+                return cx.waits_for(key.0, node)
+                    && cx.tables.is_primary(key)
+                    && !cx.lost_owners.has_recent_failure(now);
             }
             // A stand-in does not wait for the owners that the requester has found unresponsive.
             let mut bypassed =

@@ -100,6 +100,24 @@ fn only_strict_limits_and_long_quotas_wait_for_a_dead_owner() {
     }
 }
 
+/// For some clients, only the second limit has a dead owner.
+#[test]
+fn request_keeps_its_token_while_it_waits_for_the_owner_of_another_limit() {
+    const CLIENTS: u32 = 30;
+    let mut harness =
+        settled(LAN, 3, vec![strict(bucket(5.0, 3600.0)), strict(daily_window(QUOTA))]);
+    harness.kill(0);
+    for node in [1, 2] {
+        (0..5 * CLIENTS).for_each(|n| harness.request(node, (0, n % CLIENTS)));
+        (0..500).for_each(|_| harness.step());
+    }
+    harness.finish_requests();
+    assert_eq!(
+        (harness.totals.admitted, harness.totals.over_admitted),
+        (u64::from(5 * CLIENTS), 0)
+    );
+}
+
 /// The last node in rank must pass over five silent nodes.
 #[test]
 fn silent_stand_ins_do_not_extend_the_wait() {
