@@ -114,9 +114,11 @@ impl Datapath {
             Queued::Unsupported => {}
         })?;
         batch.dropped = received.dropped;
-        if !captured.is_empty() {
-            self.conntrack.attribute(&captured, &mut batch.segments)?;
-        }
+        let open = self.conntrack.attribute(&captured, &mut batch.segments);
+        // The packets must leave the queue even if the lookup has failed.
+        self.queue
+            .send_verdicts(|addresses| open.as_ref().is_ok_and(|it| it.contains(addresses)))?;
+        open?;
         let more_events = self.events.receive(&mut self.conntrack, &mut batch.events)?;
         batch.more = received.more || more_events;
         Ok(())

@@ -86,6 +86,13 @@ pub fn classify(bytes: &[u8]) -> Queued {
     parse(bytes).unwrap_or(Queued::Unsupported)
 }
 
+/// Whether a TCP packet only acknowledges, so that its loss delays no data and no close.
+pub(crate) fn is_bare_ack(bytes: &[u8]) -> bool {
+    let Ok((ip, _)) = LaxIpSlice::from_slice(bytes) else { return false };
+    let Ok(tcp) = TcpSlice::from_slice(ip.payload().payload) else { return false };
+    tcp.ack() && !(tcp.syn() || tcp.fin() || tcp.rst()) && tcp.payload().is_empty()
+}
+
 /// Splits a large IPv6 packet, because the kernel fragments an IPv6 packet from a raw socket only
 /// if conntrack has reassembled it. Returns `None` for a packet that cannot be split.
 pub(crate) fn ipv6_fragments(packet: &[u8], identification: u32) -> Option<Vec<Vec<u8>>> {

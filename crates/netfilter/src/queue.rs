@@ -9,7 +9,8 @@ use std::os::fd::{AsFd, BorrowedFd};
 use tidegate_net::netlink::frame::{Encode as _, attribute, be32_attribute, messages};
 
 use crate::error::{Error, Feature};
-use crate::packet::{Packet, Queued, classify};
+use crate::flow::FlowKey;
+use crate::packet::{Packet, Queued, classify, is_bare_ack};
 use crate::socket::{Request, Socket, attributes_of, is_overflow};
 
 const QUEUE: Feature = Feature { name: "the netfilter queue", modules: "nfnetlink_queue" };
@@ -37,7 +38,11 @@ pub(crate) struct Queue {
     socket: Socket,
     number: u16,
     last_id: u32,
+    /// The last packet that has its verdict.
+    decided_id: u32,
     verdicts: Vec<u8>,
+    /// The addresses and IDs of the captured ACKs without data, which have no verdict yet.
+    bare_acks: Vec<(FlowKey, u32)>,
 }
 
 /// The outcome of [`Queue::receive`].
@@ -55,7 +60,17 @@ impl Queue {
         let mut socket = Socket::open(0)?;
         for number in QUEUE_NUMBERS {
             match socket.call(&bind_request(number)) {
-                Ok(_) => return Ok(Queue { socket, number, last_id: 0, verdicts: Vec::new() }),
+                Ok(_) => {
+                    let (verdicts, bare_acks) = (Vec::new(), Vec::new());
+                    return Ok(Queue {
+                        socket,
+                        number,
+                        last_id: 0,
+                        decided_id: 0,
+                        verdicts,
+                        bare_acks,
+                    });
+                }
                 // The kernel also returns `EPERM` for a queue that belongs to another socket.
                 Err(error) if matches!(error.raw_os_error(), Some(libc::EPERM | libc::EBUSY)) => {}
                 Err(error) => return Err(QUEUE.error("bind a netfilter queue", error)),
@@ -70,15 +85,15 @@ impl Queue {
 
     /// Passes copies of the waiting packets to `each`, and the kernel drops the originals. The
     /// datagrams of flows that have an entry go to `copies` instead. They continue on their way, as
-    /// captured segments and unsupported packets do.
+    /// captured segments and unsupported packets do. Call [`Queue::send_verdicts`] afterwards.
     pub(crate) fn receive(
         &mut self,
         copies: &mut Vec<Packet>,
         mut each: impl FnMut(Queued),
     ) -> io::Result<Received> {
         let mut received = Received { more: true, dropped: 0 };
-        let previous_id = self.last_id;
         self.verdicts.clear();
+        self.bare_acks.clear();
         for _ in 0..BATCH_SIZE {
             let datagram = match self.socket.receive() {
                 Ok(Some(datagram)) => datagram,
@@ -99,9 +114,15 @@ impl Queue {
                 self.last_id = id;
                 let header = attribute(attributes, NFQA_PACKET_HDR).unwrap_or_default();
                 let has_entry = header.get(HOOK_OFFSET) == Some(&(libc::NF_INET_PRE_ROUTING as u8));
-                match classify(attribute(attributes, NFQA_PAYLOAD).unwrap_or_default()) {
+                let bytes = attribute(attributes, NFQA_PAYLOAD).unwrap_or_default();
+                match classify(bytes) {
                     Queued::First(packet) if has_entry => copies.push(packet),
                     Queued::Unsupported => {}
+                    Queued::Segment(addresses, content) if is_bare_ack(bytes) => {
+                        each(Queued::Segment(addresses, content));
+                        self.bare_acks.push((addresses, id));
+                        continue;
+                    }
                     queued @ Queued::Segment(..) => {
                         each(queued);
                         // The rest of the chain must see the segment, in case its flow was cut.
@@ -118,12 +139,27 @@ impl Queue {
                 put_verdict(&mut self.verdicts, request, libc::NF_ACCEPT, id);
             }
         }
-        if self.last_id != previous_id {
-            let request = request(NFQNL_MSG_VERDICT_BATCH, self.number);
-            put_verdict(&mut self.verdicts, request, libc::NF_DROP, self.last_id);
-            self.socket.send(&self.verdicts)?;
-        }
         Ok(received)
+    }
+
+    /// Releases the packets of the last [`Queue::receive`]. A captured ACK without data is dropped
+    /// if its addresses belong to an open connection. It responds to a probe of the node, and would
+    /// restart the keepalive timer of the other end, which would then never send its own probes.
+    pub(crate) fn send_verdicts(&mut self, is_open: impl Fn(&FlowKey) -> bool) -> io::Result<()> {
+        if self.last_id == self.decided_id {
+            return Ok(());
+        }
+        self.decided_id = self.last_id;
+        for (addresses, id) in self.bare_acks.drain(..) {
+            if !is_open(&addresses) {
+                let request = request(NFQNL_MSG_VERDICT, self.number);
+                put_verdict(&mut self.verdicts, request, libc::NF_REPEAT, id);
+            }
+        }
+        let request = request(NFQNL_MSG_VERDICT_BATCH, self.number);
+        put_verdict(&mut self.verdicts, request, libc::NF_DROP, self.last_id);
+        self.socket.send(&self.verdicts)?;
+        Ok(())
     }
 }
 

@@ -59,7 +59,8 @@ pub struct Capture {
     pub is_cut: bool,
 }
 
-/// A segment that was requested with a [`Capture`]. The original continues on its way.
+/// A segment that was requested with a [`Capture`]. The original continues on its way, unless it is
+/// an ACK without data in an open connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Segment {
     /// The connection.

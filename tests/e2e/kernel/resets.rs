@@ -1,6 +1,10 @@
 //! Both ends learn of the end of a connection without sending anything, even behind firewalls.
 
 use std::io::{ErrorKind, Read as _};
+use std::thread;
+use std::time::Duration;
+
+use socket2::{SockRef, TcpKeepalive};
 
 use super::REQUIREMENTS;
 use super::backend::Ending;
@@ -88,6 +92,22 @@ fn keepalive_probes_do_not_postpone_the_idle_timeout() {
     let connection = lab.connect(target).unwrap();
     lab.wait_sessions(0, "db", "idle_timeout", 1);
     assert_both_ends_reset(&lab, &connection);
+}
+
+#[test]
+#[ignore = "needs root, iproute2 and nftables"]
+fn slower_keepalive_of_a_client_still_postpones_the_idle_timeout() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let (mut lab, target) = (Lab::ethernet(1), node_address(0, 5000));
+    add_firewalls(&lab, STATEFUL, STATEFUL);
+    lab.settings = KEEPALIVE.to_owned();
+    lab.start(&[lab.rule("db", target, "idle_timeout: 8s")]);
+    let connection = lab.connect(target).unwrap();
+    let keepalive =
+        TcpKeepalive::new().with_time(Duration::from_secs(4)).with_interval(Duration::from_secs(1));
+    SockRef::from(&connection.stream).set_tcp_keepalive(&keepalive).unwrap();
+    thread::sleep(Duration::from_secs(12));
+    connection.echo().unwrap();
 }
 
 #[test]

@@ -41,23 +41,30 @@ impl Conntrack {
 
     /// Appends the `captured` segments that belong to a flow to `segments`. Their keys have the
     /// addresses before NAT, and the kernel finds an entry by the addresses of either direction.
+    /// Returns the addresses of both directions of the flows that are neither cut nor closed.
     pub(crate) fn attribute(
         &mut self,
         captured: &[(FlowKey, Content)],
         segments: &mut Vec<Segment>,
-    ) -> io::Result<()> {
-        let mut senders = HashMap::new();
+    ) -> io::Result<Vec<FlowKey>> {
+        if captured.is_empty() {
+            return Ok(Vec::new());
+        }
+        let (mut senders, mut open) = (HashMap::new(), Vec::new());
         let keys = Vec::from_iter(captured.iter().map(|(addresses, _)| *addresses));
-        self.read(&keys, |Entry { flow, .. }| {
+        self.read(&keys, |Entry { flow, is_cut, .. }| {
             let reply = FlowKey { client: flow.backend, listener: flow.source, ..flow.key };
             senders
                 .extend([(flow.key, (flow.key, End::Client)), (reply, (flow.key, End::Backend))]);
+            if !is_cut && flow.state != FlowState::Closed {
+                open.extend([flow.key, reply]);
+            }
         })?;
         for &(addresses, content) in captured {
             if let Some(&(key, sender)) = senders.get(&addresses) {
                 segments.push(Segment { key, sender, content });
             }
         }
-        Ok(())
+        Ok(open)
     }
 }

@@ -185,7 +185,13 @@ impl FlowCarrier for KernelPlane {
     }
 
     fn release(&self, address: IpAddr, unconfirmed: Vec<FlowKey>) {
-        self.call_blocking(move |driver| driver.engine.release(address, &unconfirmed));
+        /// The engine gets a turn after each command, so admission continues during a large release.
+        const CHALLENGES_PER_COMMAND: usize = 256;
+        for chunk in unconfirmed.chunks(CHALLENGES_PER_COMMAND) {
+            let keys = chunk.to_vec();
+            self.call_blocking(move |driver| driver.engine.challenge_unconfirmed(&keys));
+        }
+        self.call_blocking(move |driver| driver.engine.release(address));
     }
 }
 

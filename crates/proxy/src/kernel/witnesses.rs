@@ -26,16 +26,16 @@ struct Witness {
 
 impl Witnesses {
     /// Tries to reach `backend`, unless that has succeeded `since` a SYN was sent to it. Repeat the
-    /// call for as long as the result is needed.
+    /// call for as long as the result is needed. Returns `false` if too many backends are tracked.
     pub(super) fn request(
         &mut self,
         kernel: &dyn Kernel,
         backend: SocketAddr,
         since: Instant,
         now: Instant,
-    ) {
+    ) -> bool {
         if self.0.len() >= MAX_WITNESSES && !self.0.contains_key(&backend) {
-            return;
+            return false;
         }
         let witness = self.0.entry(backend).or_insert(Witness {
             attempt: None,
@@ -48,6 +48,7 @@ impl Witnesses {
         {
             witness.attempt = Some((kernel.start_connect(backend), now));
         }
+        true
     }
 
     /// Closes the attempts that have succeeded or expired.

@@ -85,6 +85,13 @@ impl<K: Copy + Eq + Hash, D> Retries<K, D> {
         self.by_key.get_mut(&key).filter(|retry| !retry.datagrams.is_empty())
     }
 
+    /// Returns when the first datagram for `key` was sent, unless there are no copies. Datagrams
+    /// whose copies were discarded have probably been delivered.
+    pub(crate) fn first_sent_at(&self, key: K) -> Option<Instant> {
+        let retry = self.by_key.get(&key)?;
+        (!retry.datagrams.is_empty()).then_some(retry.started_at)
+    }
+
     /// Returns the keys that have copies, with their copies.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (K, &Retry<D>)> {
         let with_copies = self.by_key.iter().filter(|(_, retry)| !retry.datagrams.is_empty());

@@ -30,6 +30,17 @@ pub(super) struct Target {
     pub(super) started: i32,
 }
 
+/// The addresses of a flow as its backend sees them. Only one flow can have them at a time.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct BackendTuple {
+    protocol: Transport,
+    /// `None` stands for the floating IP.
+    source: Option<Ipv6Addr>,
+    source_port: u16,
+    backend: Ipv6Addr,
+    backend_port: u16,
+}
+
 /// Expresses the start of a flow in seconds since an origin, which takes four bytes.
 #[derive(Clone, Copy)]
 pub(super) struct Clock(pub(super) Instant);
@@ -69,6 +80,16 @@ impl Target {
             preserves_client,
             started: clock.start(now, flow.age.as_secs()),
         })
+    }
+
+    pub(super) fn backend_tuple(&self, key: &Key) -> BackendTuple {
+        BackendTuple {
+            protocol: key.protocol,
+            source: self.preserves_client.then_some(key.client),
+            source_port: self.source_port,
+            backend: self.backend,
+            backend_port: self.backend_port,
+        }
     }
 
     /// Returns the complete description of the flow from `key` to the floating IP `address`.

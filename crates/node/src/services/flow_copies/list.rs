@@ -84,6 +84,11 @@ impl FlowList {
         self.flows.keys().chain(self.young.keys())
     }
 
+    /// Returns all flows, whatever their age.
+    pub(super) fn flows(&self) -> impl Iterator<Item = (&Key, &Target)> {
+        self.flows.iter().chain(self.young.iter().map(|(key, (target, _))| (key, target)))
+    }
+
     pub(super) fn get(&self, key: &Key) -> Option<&Target> {
         self.flows.get(key).or_else(|| self.young.get(key).map(|(target, _)| target))
     }

@@ -325,9 +325,7 @@ impl Machine {
             Step::Discard => self.follower.replica = Replica::default(),
             Step::Import => {
                 let mut replica = std::mem::take(&mut self.follower.replica);
-                // Of two flows with the same addresses, the older one has ended.
-                replica
-                    .retain(|key, new| list.get(key).is_none_or(|old| old.started < new.started));
+                replica.remove_superseded(list);
                 list.set_scope(Scope::All);
                 let flows = Box::new(replica.into_flows(self.codec, now));
                 actions.extend([Action::Import(flows), Action::ReadJournal]);

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use tidegate_proxy::FlowCopy;
 
 use super::flow::{Key, Target};
+use super::list::FlowList;
 use super::wire::{Batch, Codec, CopyStatus, Position, Record};
 
 #[derive(Default)]
@@ -37,8 +38,18 @@ impl Replica {
         self.flows.contains_key(key)
     }
 
-    pub(super) fn retain(&mut self, mut keep: impl FnMut(&Key, &Target) -> bool) {
-        self.flows.retain(|key, entry| keep(key, &entry.target));
+    /// Removes the flows whose import would replace a younger flow of `list`. Of two flows with the
+    /// same addresses on the client's side or on the backend's side, the older one has ended.
+    pub(super) fn remove_superseded(&mut self, list: &FlowList) {
+        let starts = list.flows().map(|(key, target)| (target.backend_tuple(key), target.started));
+        let starts = BTreeMap::from_iter(starts);
+        self.flows.retain(|key, Entry { target, .. }| {
+            let rivals = [
+                list.get(key).map(|it| it.started),
+                starts.get(&target.backend_tuple(key)).copied(),
+            ];
+            rivals.into_iter().flatten().all(|started| started < target.started)
+        });
     }
 
     pub(super) fn position(&self) -> Option<Position> {
@@ -80,5 +91,48 @@ impl Replica {
             let age = Duration::from_secs(codec.clock.age(now, target.started).into());
             target.expand(&key, codec.address, age)
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::SocketAddr;
+
+    use tidegate_net::socket_registry::Transport;
+    use tidegate_proxy::{FlowChange, FlowKey};
+
+    use super::super::flow::Clock;
+    use super::super::list::Limits;
+    use super::*;
+
+    fn flow(client_port: u16, source_port: u16, age: u64) -> FlowCopy {
+        let listen = SocketAddr::from(([10, 0, 0, 100], 80));
+        let client = SocketAddr::from(([192, 0, 2, 1], client_port));
+        FlowCopy {
+            key: FlowKey { protocol: Transport::Tcp, client, listen },
+            backend: SocketAddr::from(([10, 0, 0, 11], 8080)),
+            source: SocketAddr::new(listen.ip(), source_port),
+            age: Duration::from_secs(age),
+        }
+    }
+
+    #[test]
+    fn inherited_flow_does_not_replace_a_younger_flow_on_either_side() {
+        let now = tidegate_base::common::time::now();
+        let mut list = FlowList::new(1, Clock(now), Limits::DEFAULT);
+        list.record(now, &[FlowChange::Opened(flow(1, 5000, 10))]);
+        for (inherited, is_kept) in [
+            (flow(1, 5001, 20), false),
+            (flow(2, 5000, 20), false),
+            (flow(2, 5000, 5), true),
+            (flow(2, 5001, 20), true),
+        ] {
+            let key = Key::of(&inherited.key);
+            let target = Target::of(&inherited, Clock(now), now).unwrap();
+            let mut replica = Replica::default();
+            replica.flows.insert(key, Entry { target, is_unconfirmed: false });
+            replica.remove_superseded(&list);
+            assert_eq!(replica.contains(&key), is_kept, "{inherited:?}");
+        }
     }
 }

@@ -14,6 +14,8 @@ use crate::worker::kernel_link::SurveyRequest;
 
 /// The pause after each round of challenges. Linux sends at most one challenge ACK per 500 ms.
 const PAUSES_MS: [u64; 5] = [600, 600, 1200, 2400, 1200];
+/// An end that has not responded to its first challenge within this time is probably unreachable.
+const RESPONSE_TIME: Duration = Duration::from_millis(200);
 /// Maximum number of connections that are challenged per scan. The responses share the queue with
 /// first packets.
 const MAX_CHALLENGES_PER_SCAN: usize = 512;
@@ -68,9 +70,15 @@ impl Engine {
         !self.closings.by_key.is_empty() || !self.closings.kills.is_empty()
     }
 
-    /// Whether some connection that the engine has ended has not been reset yet.
+    /// Whether some connection that the engine has ended has not been reset yet, but is likely to
+    /// be soon.
     pub(in crate::kernel) fn has_pending_resets(&self) -> bool {
-        self.closings.by_key.values().any(|closing| !closing.is_reset)
+        let first_pause = Duration::from_millis(PAUSES_MS[0]);
+        self.closings.by_key.values().any(|closing| match closing.rounds {
+            0 => !closing.is_reset,
+            1 => !closing.is_reset && self.now + first_pause < closing.due + RESPONSE_TIME,
+            _ => false,
+        })
     }
 
     /// Schedules the resets of a flow that is about to leave the table. Its entry may be gone.

@@ -118,8 +118,8 @@ impl Engine {
             }
             if self.now >= since + WITNESS_TIMEOUT {
                 cuts.push((id, lost(End::Backend)));
-            } else {
-                self.witnesses.request(&*self.edge.kernel, backend, since, self.now);
+            } else if self.witnesses.request(&*self.edge.kernel, backend, since, self.now) {
+                // Without an attempt, the flow stays until its next series of challenges.
                 self.liveness.undecided.push((id, since));
             }
         }

@@ -8,7 +8,7 @@ use tidegate_netfilter::Packet;
 use super::Engine;
 use crate::kernel::edge::Operation;
 use crate::stats::udp::DropReason;
-use crate::udp::retries::{ONE_WAY_RETRY_WINDOW, RETRY_WINDOW};
+use crate::udp::retries::ONE_WAY_RETRY_WINDOW;
 use crate::udp::table::FlowId;
 use crate::upstream::{DialError, FlowBackend};
 
@@ -26,8 +26,7 @@ impl Engine {
     pub(super) fn handle_unreachable(&mut self, id: FlowId) {
         let flow = &self.flows[id];
         if let Some(lease) = flow.health_lease() {
-            let is_new = self.now < flow.selected_at.get() + RETRY_WINDOW;
-            let sent_at = if is_new { flow.selected_at.get() } else { self.now };
+            let sent_at = self.retries.first_sent_at(id).unwrap_or(self.now);
             FlowBackend::of_lease(lease).record_refusal(sent_at, self.now);
         }
         let error = self.report_unreachable(id, io::Error::from_raw_os_error(libc::ECONNREFUSED));
@@ -79,6 +78,7 @@ impl Engine {
         // The datagrams count with their next entry.
         self.edge.apply(Operation::Remove, &[flow.key()]);
         flow.has_entry = false;
+        self.withdraw_copy(id);
         self.refused.insert(id, error);
     }
 }

@@ -85,9 +85,8 @@ impl Engine {
         created
     }
 
-    /// Ends the flows of `address`, which another node now holds. That node may lack the
-    /// `unconfirmed` flows.
-    pub(in crate::kernel) fn release(&mut self, address: IpAddr, unconfirmed: &[copies::FlowKey]) {
+    /// Makes the ends of connections that the new holder may lack send a segment.
+    pub(in crate::kernel) fn challenge_unconfirmed(&mut self, unconfirmed: &[copies::FlowKey]) {
         // The responses reach the holder, which forwards them or resets their senders.
         for key in unconfirmed {
             if let Some(id) = self.find(&kernel_key(*key))
@@ -96,6 +95,11 @@ impl Engine {
                 self.edge.challenge(&connection);
             }
         }
+        self.flush();
+    }
+
+    /// Ends the flows of `address`, which another node now holds.
+    pub(in crate::kernel) fn release(&mut self, address: IpAddr) {
         self.end_moved_flows(&Vec::from_iter(self.ids_of(address)));
         self.flush();
     }

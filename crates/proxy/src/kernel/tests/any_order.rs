@@ -43,7 +43,7 @@ fn apply(bench: &mut Bench, action: u8, key: FlowKey) {
             let _runtime = bench.runtime.enter();
             bench.engine.check_cuts(bench.now);
         }
-        20 if key.client.port() == 1 => bench.engine.release(key.listener.ip(), &[]),
+        20 if key.client.port() == 1 => bench.engine.release(key.listener.ip()),
         _ => bench.turn(),
     }
 }

@@ -101,3 +101,30 @@ fn ends_of_a_lost_entry_and_of_an_expired_handshake_are_reset() {
         [(End::Backend, Signal::Reset(_)), (End::Client, Signal::Challenge)]
     ));
 }
+
+#[test]
+fn process_does_not_wait_long_for_the_resets_of_unreachable_ends() {
+    let mut bench = connected(Duration::ZERO);
+    bench.kernel().is_dead = [true; 2];
+    bench.bans.publish(Bans::new([("192.0.2.1/32".parse().unwrap(), true)]));
+    bench.engine.check_cuts(bench.now);
+    assert!(bench.engine.has_pending_resets());
+    for _ in 0..4 {
+        bench.wait(SECOND / 2);
+        assert!(bench.engine.is_closing() && !bench.engine.has_pending_resets());
+    }
+}
+
+#[test]
+fn silent_flow_is_not_cut_if_its_backend_was_not_tried() {
+    let mut spec = RuleSpec { idle_timeout: Duration::ZERO, ..tcp_rule() };
+    // The node tracks fewer backends than this.
+    let addresses = (1..=600).map(|port| SocketAddr::new(backend(0).ip(), port));
+    spec.pool.backends = addresses.map(BackendPlan::new).collect();
+    let mut bench = Bench::new(spec);
+    assert!((1..=600).all(|port| bench.connect(tcp(1, port)).is_some()));
+    bench.kernel().drops_challenges = [true; 2];
+    bench.kernel().accepts_node = true;
+    bench.wait(DEAD_TIME + MARGIN);
+    assert!(bench.lines().is_empty());
+}

@@ -65,7 +65,7 @@ fn flows_move_to_another_node_without_resets() {
     assert_eq!(standby.verdict(tcp(3, 1)), Some(Reason::RuleCap));
     assert_eq!(standby.slots(), [1, 1]);
 
-    holder.engine.release(address, &[]);
+    holder.engine.release(address);
     assert_eq!(holder.reasons(), ["moved"; 2]);
     assert!(matches!(
         holder.engine.take_changes(address)[..],
@@ -107,7 +107,8 @@ fn move_resets_the_flows_that_it_cannot_carry() {
     let _ = [2, 3].map(|client| bench.connect(tcp(client, 1)));
     bench.engine.watch(address);
     let unconfirmed = opened(bench.engine.take_changes(address))[1].key;
-    bench.engine.release(address, &[unconfirmed]);
+    bench.engine.challenge_unconfirmed(&[unconfirmed]);
+    bench.engine.release(address);
     assert_eq!(bench.reasons(), ["moved"; 3]);
     assert_eq!(bench.kernel().resets, [tcp(1, 1)]);
     assert_eq!(bench.kernel().signals, End::BOTH.map(|end| (end, Signal::Challenge)).repeat(2));
@@ -174,4 +175,21 @@ fn proxy_rule_adopts_the_tcp_flows_of_its_listener_but_no_udp_flows() {
     let mut new = Bench::with_model(as_proxy(udp_rule()), Rc::clone(&old.model));
     new.engine.adopt(false, new.now).unwrap();
     new.assert_nothing_is_held();
+}
+
+#[test]
+fn standby_learns_the_next_backend_of_a_retried_udp_flow() {
+    let mut spec = udp_rule();
+    spec.pool.backends[1].backup = true;
+    let mut bench = Bench::new(spec);
+    let address = SocketAddr::from(LISTENER).ip();
+    bench.engine.watch(address);
+    let _ = [1, 2].map(|port| bench.send(udp(1, port)));
+    // The error arrives in the turn in which the first poll offers the other flow.
+    bench.wait(SECOND * 9 / 10);
+    bench.kernel().refuse(udp(1, 2));
+    bench.wait(3 * SECOND);
+    let copies = opened(bench.engine.take_changes(address));
+    let last = copies.iter().rfind(|copy| copy.key.client == udp(1, 1).client);
+    assert_eq!(last.map(|copy| copy.backend), Some(backend(1)));
 }

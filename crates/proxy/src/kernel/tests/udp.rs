@@ -215,3 +215,16 @@ fn flood_evicts_single_datagrams_before_a_one_way_sender() {
     assert!((1..9).all(|port| bench.send(udp(2, port)).is_some()));
     assert!(bench.backend_of(udp(1, 1)).is_some());
 }
+
+#[test]
+fn error_for_a_later_datagram_does_not_resend_delivered_flows() {
+    let mut spec = udp_rule();
+    spec.pool.backends[1].backup = true;
+    let mut bench = Bench::new(spec);
+    let _ = [1, 2].map(|port| bench.send(udp(1, port)));
+    bench.wait(SECOND / 2);
+    bench.send(udp(1, 1));
+    bench.kernel().refuse(udp(1, 1));
+    bench.wait(SECOND / 5);
+    assert_eq!((bench.backend_of(udp(1, 2)), bench.connect_failures()), (Some(backend(0)), 1));
+}

@@ -245,9 +245,8 @@ impl Relay {
         let (link, mut last_error) = (&links[index], None);
         if let Some(backend) = &link.backend {
             if context.affects_health(record, backend) {
-                let is_new = context.clock.since(link.opened_at) < RETRY_WINDOW;
-                let sent_at = if is_new { link.opened_at } else { context.clock.now };
-                backend.record_refusal(context.clock.to_instant(sent_at), context.clock.instant);
+                let now = context.clock.instant;
+                backend.record_refusal(self.retries.first_sent_at(link.fd()).unwrap_or(now), now);
             }
             last_error = Some(context.report_unreachable(record, backend, error));
         }
