@@ -64,7 +64,7 @@ impl Packet {
         header.rst = true;
         header.ack = true;
         header.acknowledgment_number = self.sequence.wrapping_add(1);
-        build_segment(listener.ip(), client.ip(), header)
+        build_segment(listener.ip(), client.ip(), header, &[])
     }
 }
 

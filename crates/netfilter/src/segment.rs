@@ -44,6 +44,11 @@ pub enum Signal {
     Challenge,
     /// An ordinary keepalive probe for the end that has these numbers.
     Keepalive(Numbers),
+    /// A keepalive probe with one byte that the end has already received (RFC 1122, section 4.2.3.6).
+    /// Linux responds to only one empty probe or challenge in 500 ms, and this probe leaves that
+    /// response to the other end's own probes. The end itself must have sent the acknowledgment
+    /// number, or the byte could enter its stream.
+    KeepaliveWithData(Numbers),
     /// A reset for the end that has these numbers.
     Reset(Numbers),
 }
@@ -113,15 +118,17 @@ impl Signal {
     /// Builds the packet, with the addresses that the other end uses.
     pub(crate) fn build(self, from: SocketAddr, to: SocketAddr, receiver: End) -> Option<Vec<u8>> {
         let mut header = TcpHeader::new(from.port(), to.port(), 0, MIN_WINDOW);
+        let data: &[u8] = if matches!(self, Signal::KeepaliveWithData(_)) { &[0] } else { &[] };
         match self {
             Signal::Challenge if receiver == End::Backend => header.syn = true,
             Signal::Challenge => {
                 (header.syn, header.ack) = (true, true);
                 header.acknowledgment_number = CHALLENGE_ACKNOWLEDGMENT;
             }
-            Signal::Keepalive(numbers) => {
+            Signal::Keepalive(numbers) | Signal::KeepaliveWithData(numbers) => {
                 header.ack = true;
-                header.sequence_number = numbers.acknowledgment.wrapping_sub(1);
+                // The segment ends before the window, so that it restarts no keepalive timer.
+                header.sequence_number = numbers.acknowledgment.wrapping_sub(1 + data.len() as u32);
                 header.acknowledgment_number = numbers.sequence;
                 header.window_size = numbers.window.max(MIN_WINDOW);
                 if let Some((value, echo)) = numbers.timestamps {
@@ -132,7 +139,7 @@ impl Signal {
                 (header.rst, header.sequence_number) = (true, numbers.acknowledgment);
             }
         }
-        build_segment(from.ip(), to.ip(), header)
+        build_segment(from.ip(), to.ip(), header, data)
     }
 }
 
@@ -158,7 +165,12 @@ impl Content {
     }
 }
 
-pub(crate) fn build_segment(from: IpAddr, to: IpAddr, header: TcpHeader) -> Option<Vec<u8>> {
+pub(crate) fn build_segment(
+    from: IpAddr,
+    to: IpAddr,
+    header: TcpHeader,
+    data: &[u8],
+) -> Option<Vec<u8>> {
     let builder = match (from, to) {
         (IpAddr::V4(from), IpAddr::V4(to)) => {
             PacketBuilder::ipv4(from.octets(), to.octets(), HOP_LIMIT)
@@ -169,6 +181,6 @@ pub(crate) fn build_segment(from: IpAddr, to: IpAddr, header: TcpHeader) -> Opti
         _ => return None,
     };
     let mut bytes = Vec::new();
-    builder.tcp_header(header).write_to_vec(&mut bytes, &[]).ok()?;
+    builder.tcp_header(header).write_to_vec(&mut bytes, data).ok()?;
     Some(bytes)
 }

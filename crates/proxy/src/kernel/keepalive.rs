@@ -48,6 +48,8 @@ struct Peer {
     /// The responses that this end owes, which are not activity.
     expected: u8,
     was_active: bool,
+    /// The latest acknowledgment number in a segment of this end.
+    acknowledgment: Option<u32>,
 }
 
 impl Watch {
@@ -60,6 +62,7 @@ impl Watch {
             injected: 0,
             expected: 0,
             was_active: false,
+            acknowledgment: None,
         };
         Watch { numbers: None, peers: [peer; 2], challenges: 0 }
     }
@@ -85,6 +88,7 @@ impl Watch {
         let peer = &mut self.peers[sender as usize];
         if let Content::Numbers(numbers) = content {
             peer.hear(now);
+            peer.acknowledgment = Some(numbers.acknowledgment);
             self.numbers = Some(if sender == End::Client { numbers } else { numbers.mirrored() });
             self.challenges = 0;
         } else {
@@ -114,9 +118,14 @@ impl Watch {
             peer.probed_at = now.checked_sub(lateness).unwrap_or(now).into();
             peer.unanswered = peer.unanswered.saturating_add(1);
             peer.expect_response();
+            signals[end as usize] = Some(match peer.acknowledgment {
+                Some(acknowledgment) => {
+                    Signal::KeepaliveWithData(Numbers { acknowledgment, ..numbers })
+                }
+                None => Signal::Keepalive(numbers),
+            });
             let other = &mut self.peers[end.other() as usize];
             other.injected = other.injected.saturating_add(1);
-            signals[end as usize] = Some(Signal::Keepalive(numbers));
         }
         if signals == [None; 2] { Step::Wait } else { Step::Send(signals) }
     }
@@ -146,10 +155,14 @@ impl Watch {
     }
 
     fn challenge(&mut self, settings: Keepalive, now: Instant) -> Step {
-        let is_silent = self.peers.map(|peer| now >= peer.heard_at.get() + settings.idle);
+        // An end with the same keepalive time probes first, although its timer can be an eighth
+        // late. Just after a challenge, its probe would get no response.
+        let delay = (settings.idle / 8).min(settings.interval / 2);
+        let is_silent = self.peers.map(|peer| now >= peer.heard_at.get() + settings.idle + delay);
         let pause = match self.challenges {
             0 => Duration::ZERO,
             1 => BACKEND_CHALLENGE_DELAY,
+            2 => settings.interval - delay,
             _ => settings.interval,
         };
         let challenged_at = self.peers[End::Client as usize].probed_at.get();

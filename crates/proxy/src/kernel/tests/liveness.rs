@@ -57,6 +57,20 @@ fn live_connection_lasts_until_its_idle_timeout_behind_any_firewall() {
 }
 
 #[test]
+fn probes_leave_the_rate_limited_response_to_the_probes_of_the_ends() {
+    let mut bench = connected(Duration::ZERO);
+    bench.wait(63 * SECOND);
+    assert_eq!(bench.kernel().signals, [], "an end with the same keepalive time probes first");
+    bench.wait(10 * SECOND);
+    let first = std::mem::take(&mut bench.kernel().signals);
+    let empty_probe = (End::Backend, Signal::Keepalive(numbers_of(End::Backend)));
+    assert_eq!(first, [(End::Client, Signal::Challenge), empty_probe]);
+    bench.wait(60 * SECOND);
+    let later = End::BOTH.map(|end| (end, Signal::KeepaliveWithData(numbers_of(end))));
+    assert_eq!(bench.kernel().signals, later);
+}
+
+#[test]
 fn flow_with_two_dead_ends_is_cut() {
     let mut bench = connected(Duration::ZERO);
     bench.kernel().is_dead = [true; 2];

@@ -285,7 +285,7 @@ impl Kernel for Rc<RefCell<Model>> {
         model.signals.push((receiver, signal));
         let responds = match signal {
             Signal::Challenge => !model.drops_challenges[index],
-            Signal::Keepalive(numbers) => {
+            Signal::Keepalive(numbers) | Signal::KeepaliveWithData(numbers) => {
                 model.count_segment(key, receiver.other());
                 numbers == numbers_of(receiver)
             }
