@@ -40,6 +40,7 @@ mod storage;
 
 pub use admin::explain::explain_offline;
 pub use admission::{INVITED_MARKER, reencode_restore_marker};
+pub use change::edit_checks::check_edit_of_last_rules;
 pub use change::reload::ReloadOutcome;
 pub use events::history::reencode_history;
 pub use instance::Node;

@@ -101,6 +101,9 @@ fn exception_hides_no_new_protection_in_a_reload_an_upgrade_or_a_restart() {
     assert!(error.contains(ERROR), "{error}");
     drop(node);
 
+    let check =
+        Command::new(env!("CARGO_BIN_EXE_tidegate")).arg("check").arg(&file).output().unwrap();
+    assert!(!check.status.success() && String::from_utf8_lossy(&check.stdout).contains(ERROR));
     let exit_status = Node::start(&file, 1024).wait_for_exit(TIMEOUT);
     assert_eq!(exit_status.and_then(|status| status.code()), Some(1));
     let node = start_with_last_good(&file);

@@ -14,7 +14,7 @@ use tidegate_net::is_writable;
 use tidegate_node::services::kernel_forwarding::diagnosis::{
     Problem, host_problems, move_problems,
 };
-use tidegate_node::{essential_state, print_failure};
+use tidegate_node::{check_edit_of_last_rules, essential_state, print_failure};
 use tidegate_proxy::AccessLogOutput;
 
 use super::ip_problems::{self, IpProblem};
@@ -54,13 +54,14 @@ pub(crate) fn check(path: &Path, user: Option<&str>, rules_only: bool) -> ExitCo
             loaded.warnings.extend(kernel_warnings(&loaded.plan));
             loaded.warnings.extend(state_dir_warning(&loaded.plan));
             loaded.warnings.extend(token_warnings(&loaded.plan));
-            let path_errors = unwritable_path_errors(&loaded.plan, user);
-            if !path_errors.is_empty() {
+            let mut errors = unwritable_path_errors(&loaded.plan, user);
+            errors.extend(check_edit_of_last_rules(&loaded.plan).err());
+            if !errors.is_empty() {
                 // A warning may name the cause, such as a syslog URL that is used as a path.
                 for warning in &loaded.warnings {
                     let _ = writeln!(out, "warning: {}", warning.format_with_file(&file));
                 }
-                for message in path_errors {
+                for message in errors {
                     let _ = writeln!(out, "{file}: {}", printable(&message, usize::MAX));
                 }
                 return ExitCode::FAILURE;

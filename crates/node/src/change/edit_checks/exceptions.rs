@@ -7,7 +7,7 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 use tidegate_config::Plan;
 use tidegate_config::plan::public_exceptions::{LiftedProtection, PublicSetting};
-use tidegate_http::route::{MatchPlan, RequestSearch, outranking};
+use tidegate_http::route::{MatchPlan, PathPattern, RequestSearch, outranking};
 use tidegate_limits::usage_layout::RuleLayout;
 
 use crate::change::usage_ids::{
@@ -147,8 +147,11 @@ impl Comparison<'_> {
         let protected = Vec::from_iter(after.of_route(lifted.protected));
         after.indexes(lifted.winner).any(|index| {
             let winner = &after.plans[index];
-            // An entry within the protected route states an exception for exactly that route.
-            if !self.search.exists(&[winner], &protected) {
+            // An entry for one path names the public resource, such as `/healthz`. An entry within
+            // the protected route states an exception for exactly that route.
+            if matches!(winner.path, PathPattern::Exact(_))
+                || !self.search.exists(&[winner], &protected)
+            {
                 return false;
             }
             let known = earlier.lifted.iter().flat_map(|known| before.of_route(known.protected));
@@ -255,13 +258,17 @@ mod tests {
 
     #[test]
     fn added_route_that_only_inherits_auth_is_no_further_protection() {
-        let keys = |added: &str| {
-            let public = format!("{{ match: {{ path: /healthz }}, APP, {NO_AUTH} }}");
+        let keys = |path: &str, added: &str| {
+            let public = format!("{{ match: {{ {path}: /healthz }}, APP, {NO_AUTH} }}");
             format!("{AUTH}, routes: [{public}, {{ APP }}, {added}]")
         };
-        for (setting, is_rejected) in [("name: canary", false), (AUTH, true)] {
+        for (path, setting, is_rejected) in [
+            ("path_prefix", "name: canary", false),
+            ("path_prefix", AUTH, true),
+            ("path", AUTH, false),
+        ] {
             let added = format!("{{ match: {{ query: {{ canary: '1' }} }}, APP, {setting} }}");
-            assert_verdict(&keys(""), &keys(&added), is_rejected);
+            assert_verdict(&keys(path, ""), &keys(path, &added), is_rejected);
         }
     }
 }

@@ -30,6 +30,14 @@ const POLICY: SavePolicy = SavePolicy {
     wait_timeout: Duration::from_secs(2),
 };
 
+/// Compares `plan` with the rules that last ran in its state directory, as a start does.
+///
+/// # Errors
+/// The node would reject the edit. The message names the fix.
+pub fn check_edit_of_last_rules(plan: &Plan) -> Result<(), String> {
+    RuleSummary::read_saved(plan).map_or(Ok(()), |saved| saved.check_local_edit(plan))
+}
+
 /// The properties of the rules that an edit must not change by accident. The field names are a storage
 /// format.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -59,6 +67,22 @@ impl RuleSummary {
         exceptions::check(&self.exceptions, &exceptions_of(plan))
     }
 
+    /// Like [`RuleSummary::check_edit`], but accepts every revision of the shared configuration.
+    fn check_local_edit(&self, plan: &Plan) -> Result<(), String> {
+        // The coordinator of an apply checks a revision, because every node must follow it. A node
+        // returns from a revision to its own file only if its first revision is aborted, also by a crash.
+        let follows_cluster = plan.cluster.as_ref().is_some_and(|cluster| cluster.shared_config);
+        if plan.written.has_shared_rules() || follows_cluster && self.is_shared {
+            return Ok(());
+        }
+        self.check_edit(plan)
+    }
+
+    /// Reads the summary in the state directory of `plan`, without changing that directory.
+    fn read_saved(plan: &Plan) -> Option<Self> {
+        json::read(plan.state_dir.as_ref()?, &LAST_RULES).ok()?.pop()
+    }
+
     fn is_empty(&self) -> bool {
         self.users.is_empty() && self.exceptions.is_empty()
     }
@@ -84,9 +108,7 @@ impl EditChecks {
     /// summary. That summary may be missing or outdated, for example after a return to 0.8.0, and must
     /// not keep a node from starting with the rules that it last ran.
     pub(crate) fn need_last_good(plan: &Plan) -> bool {
-        let saved: Option<RuleSummary> =
-            plan.state_dir.as_ref().and_then(|dir| json::read(dir, &LAST_RULES).ok()?.pop());
-        match saved {
+        match RuleSummary::read_saved(plan) {
             // The last good configuration has only the node's own rules.
             Some(saved) => !saved.is_shared && saved.check_edit(plan).is_err(),
             None => !RuleSummary::of(plan).is_empty(),
@@ -106,15 +128,10 @@ impl EditChecks {
 
 impl Reloadable for Arc<EditChecks> {
     fn prepare(&self, plan: &Plan, step: Prepare) -> Result<(), BootError> {
-        let latest = self.file.source().0.lock();
-        // The coordinator of an apply checks a revision, because every node must follow it. A node
-        // returns from a revision to its own file only if its first revision is aborted, also by a crash.
-        let follows_cluster = plan.cluster.as_ref().is_some_and(|cluster| cluster.shared_config);
-        let is_shared = plan.written.has_shared_rules() || follows_cluster && latest.is_shared;
-        if step != Prepare::Validate || is_shared {
+        if step != Prepare::Validate {
             return Ok(());
         }
-        latest.check_edit(plan).map_err(BootError::UnsafeEdit)
+        self.file.source().0.lock().check_local_edit(plan).map_err(BootError::UnsafeEdit)
     }
 
     fn reload<'a>(&'a self, plan: &'a Plan, step: Reload) -> Hook<'a> {
