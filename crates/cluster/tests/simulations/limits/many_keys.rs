@@ -184,7 +184,7 @@ pub(crate) fn run_strict_flood(per_second: u32, nodes: usize, traffic_cap: u64) 
     };
     let before = bytes_by_node(&fabric);
     let seconds = 3;
-    let mut client_number = 0;
+    let (mut client_number, mut pending) = (0, BTreeMap::new());
     for _ in 0..seconds * 1000 {
         for _ in 0..per_second / 1000 {
             client_number += 1;
@@ -192,12 +192,16 @@ pub(crate) fn run_strict_flood(per_second: u32, nodes: usize, traffic_cap: u64) 
             let limiter = fabric.hosts[node].limiter.clone().expect("a limit");
             if let Decision::Ask(request) = limiter.admit(client(client_number), fabric.now) {
                 let id = RequestId(client_number.into());
+                pending.insert(id, (limiter, request));
                 fabric.input(node, Input::Request { id, request });
             }
         }
         fabric.run(STEP);
-        for (node, _, reply) in std::mem::take(&mut fabric.owner_replies) {
+        for (node, id, reply) in std::mem::take(&mut fabric.owner_replies) {
             assert!(!matches!(reply, OwnerReply::Refused { .. }), "node {node} refused a newcomer");
+            let (limiter, request) = pending.remove(&id).expect("one reply for each request");
+            limiter.answered(request, reply, fabric.now);
+            fabric.wake_if_urgent(node);
         }
     }
     assert!(
