@@ -17,7 +17,6 @@ mod messages;
 mod metered;
 mod overrides;
 mod partitions;
-mod pauses;
 mod plans;
 mod recalls;
 mod refunds;
