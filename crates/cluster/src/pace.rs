@@ -21,24 +21,37 @@ pub struct Pace {
     steps: u32,
     slowdown: u32,
     is_growing: bool,
+    has_many_suspects: bool,
 }
 
 impl Pace {
     /// The pace of a small cluster.
-    pub const FULL: Pace = Pace { steps: 1, slowdown: 1, is_growing: false };
+    pub const FULL: Pace =
+        Pace { steps: 1, slowdown: 1, is_growing: false, has_many_suspects: false };
 
     /// Returns the pace of a node with `peers` active peers, whose failure detector runs `slowdown`
     /// times slower than usual.
     pub(crate) fn new(peers: usize, slowdown: u32) -> Self {
         match peers.div_ceil(PEERS_PER_STEP) {
             0 | 1 => Pace::FULL,
-            steps => Pace { steps: steps as u32, slowdown, is_growing: false },
+            steps => Pace { steps: steps as u32, slowdown, ..Pace::FULL },
         }
     }
 
     /// Returns the pace for a time in which many nodes join, if `is_growing`.
     pub(crate) fn growing(self, is_growing: bool) -> Self {
         Pace { is_growing: is_growing && !self.is_full(), ..self }
+    }
+
+    /// Returns the pace for a time in which many members become suspects, if `has_many_suspects`.
+    pub(crate) fn with_many_suspects(self, has_many_suspects: bool) -> Self {
+        Pace { has_many_suspects: has_many_suspects && !self.is_full(), ..self }
+    }
+
+    /// Whether a large cluster may be short of CPU time. Suspects can be dead, so they do not slow
+    /// down any timer.
+    pub(crate) fn may_be_overloaded(self) -> bool {
+        self.service_slowdown() > 1 || self.has_many_suspects
     }
 
     /// Whether work that involves every peer waits, because it would have to be repeated for the next

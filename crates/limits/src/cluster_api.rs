@@ -354,6 +354,8 @@ pub struct LimitCatalog {
     pub parents: BTreeMap<LimitId, LimitId>,
     /// The metered limits and their tiers.
     pub metered: BTreeSet<LimitId>,
+    /// The limits with `consistency: strict`, and their tiers.
+    pub strict: BTreeSet<LimitId>,
     /// The limits that count failed logins. Nodes check logins against their local tables.
     pub login_limits: BTreeSet<LimitId>,
     /// For each limit with plans: its own ID, and the IDs of its plans' tiers.

@@ -2,7 +2,8 @@
 //!
 //! Linux divides the CPU share of a cgroup or session among the CPUs by the weight of the threads
 //! that run there. A busy thread at nice -19 would thus starve the workers on other CPUs. In
-//! a large cluster, it would also starve the control thread, which must admit the joining nodes.
+//! a large cluster, it would also starve the control thread, which must admit the joining nodes,
+//! and the gossip threads of other nodes on the host that have already lowered their priority.
 
 use std::time::{Duration, Instant};
 
@@ -17,7 +18,7 @@ const BUSY_ADMISSIONS: u64 = 200;
 const PERIOD: Duration = Duration::from_millis(200);
 /// The high priority returns after this long without such a load.
 const HOLD_TIME: Duration = Duration::from_secs(1);
-/// The high priority returns this long after a large cluster has grown or lagged. Its work comes in waves.
+/// The high priority returns this long after a large cluster was overloaded. Its work comes in waves.
 const OVERLOAD_HOLD_TIME: Duration = Duration::from_secs(10);
 
 /// Sets the priority of the thread that owns it. Dropping it restores the high priority.
@@ -79,7 +80,7 @@ impl Load {
     }
 
     fn record(&mut self, now: Instant, admissions: u64, pace: Pace) {
-        if pace.service_slowdown() > 1 {
+        if pace.may_be_overloaded() {
             self.overloaded_until = now + OVERLOAD_HOLD_TIME;
         }
         let is_reached = admissions - self.admissions >= BUSY_ADMISSIONS;
@@ -125,10 +126,15 @@ mod tests {
 
     #[test]
     fn priority_is_normal_for_ten_seconds_after_a_large_cluster_has_lagged() {
-        for (peers, slowdown, expected) in [(9, 8, High), (99, 1, High), (99, 2, Normal)] {
+        for (pace, expected) in [
+            (Pace::new(9, 8).with_many_suspects(true), High),
+            (Pace::new(99, 1), High),
+            (Pace::new(99, 2), Normal),
+            (Pace::new(99, 1).with_many_suspects(true), Normal),
+        ] {
             let start = time::now();
             let mut load = Load::new(start);
-            load.record(start, 0, Pace::new(peers, slowdown));
+            load.record(start, 0, pace);
             let priorities =
                 [9, 10].map(|seconds| load.priority(start + Duration::from_secs(seconds)));
             assert_eq!(priorities, [expected, High]);

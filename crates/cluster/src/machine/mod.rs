@@ -5,6 +5,7 @@ mod absent;
 mod broken_links;
 mod calls;
 mod challenge;
+mod churn;
 mod clock;
 mod duplicate_ids;
 mod events;
@@ -66,6 +67,7 @@ pub struct GossipMachine {
     phase: Phase,
     clock: clock::Clock,
     schedule: schedule::Schedule,
+    churn: churn::Churn,
     rng: StdRng,
     outputs: VecDeque<Output>,
     /// The messages about limits have been packed since the last input.
@@ -129,6 +131,7 @@ impl GossipMachine {
             phase: Phase::Running,
             clock: clock::Clock::new(now, setup.unix_ms),
             schedule,
+            churn: churn::Churn::default(),
             outputs: VecDeque::from([Output::MembersChanged]),
             has_packed: false,
             last_logged: HashMap::new(),
@@ -289,8 +292,10 @@ impl GossipMachine {
 
     /// How much this node stretches the timers of its background work.
     pub fn pace(&self) -> Pace {
+        let now = self.schedule.last_input_at;
         Pace::new(self.driver.active_count(), self.driver.slowdown())
-            .growing(self.schedule.is_growing())
+            .growing(self.churn.joins.is_wave(now))
+            .with_many_suspects(self.churn.suspicions.is_wave(now))
     }
 
     /// Tells the agent that the member list has changed, and makes reviews frequent.

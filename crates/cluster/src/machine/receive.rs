@@ -67,7 +67,7 @@ impl GossipMachine {
         // A non-member is ignored until it is known to belong to this cluster.
         if !self.roster.is_active(sender) && !self.deps.quarantine.is_admitted(sender.node, from) {
             // A check takes a TLS handshake, which is wasted if gossip introduces the sender anyway.
-            if kind == Kind::Join || !self.schedule.has_recent_join() {
+            if kind == Kind::Join || !self.churn.joins.has_recent(self.schedule.last_input_at) {
                 self.deps.quarantine.request_check(sender.node, from);
             }
             return Ok(());

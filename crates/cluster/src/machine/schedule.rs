@@ -6,7 +6,6 @@
 //! | Refresh of the roster | Visits every member | After a change, in batches |
 //! | Review | Visits every member | With each maintenance after a change, and otherwise rarely |
 
-use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use crate::grid::Grid;
@@ -21,9 +20,6 @@ const SETTLE_TIME: Duration = Duration::from_secs(10);
 const REVIEW_PAUSE: Duration = Duration::from_millis(40);
 /// The interval between the reviews of a small cluster that does not change.
 const IDLE_REVIEW_INTERVAL: Duration = Duration::from_secs(1);
-/// The cluster is growing while this many members have joined within `GROWTH_WINDOW`.
-const GROWTH_JOINS: usize = 5;
-const GROWTH_WINDOW: Duration = Duration::from_secs(3);
 
 pub(super) struct Schedule {
     pub(super) started_at: Instant,
@@ -37,8 +33,6 @@ pub(super) struct Schedule {
     next_refresh: Instant,
     changed_at: Instant,
     reviewed_at: Instant,
-    /// The times of the last `GROWTH_JOINS` joins.
-    joins: VecDeque<Instant>,
 }
 
 impl Schedule {
@@ -52,7 +46,6 @@ impl Schedule {
             next_refresh: now,
             changed_at: now,
             reviewed_at: now,
-            joins: VecDeque::new(),
         }
     }
 
@@ -85,24 +78,6 @@ impl Schedule {
     /// Records that the member list has changed during the current input.
     pub(super) fn record_change(&mut self) {
         self.changed_at = self.last_input_at;
-    }
-
-    /// Records that a new member has appeared during the current input.
-    pub(super) fn record_join(&mut self) {
-        if self.joins.len() == GROWTH_JOINS {
-            self.joins.pop_front();
-        }
-        self.joins.push_back(self.last_input_at);
-    }
-
-    /// Whether many members have just joined.
-    pub(super) fn is_growing(&self) -> bool {
-        self.joins.len() == GROWTH_JOINS && self.last_input_at < self.joins[0] + GROWTH_WINDOW
-    }
-
-    /// Whether any member has just joined, so that gossip may be about to introduce further ones.
-    pub(super) fn has_recent_join(&self) -> bool {
-        self.joins.back().is_some_and(|at| self.last_input_at < *at + GROWTH_WINDOW)
     }
 
     /// Returns whether the current maintenance includes a review.

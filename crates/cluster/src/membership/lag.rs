@@ -1,8 +1,9 @@
 //! Detects that this node or the whole cluster is short of CPU time.
 //!
-//! The evidence is a timer that fires late, or an ack that arrives late. A dead peer causes neither,
-//! so it does not delay the detection of failures. While the lag lasts, the node probes and gossips
-//! less often, and gives suspects more time, as in Lifeguard (Dadgar et al., 2017).
+//! The evidence is a timer that fires late, an ack that arrives late, or many suspects that turn out
+//! to be alive. A dead peer causes none of these, so it does not delay the detection of failures.
+//! While the lag lasts, the node probes and gossips less often, and gives suspects more time, as
+//! in Lifeguard (Dadgar et al., 2017).
 
 /// The highest factor by which the failure detector slows down.
 const MAX_SLOWDOWN: u32 = 8;

@@ -91,7 +91,8 @@ impl From<Result<(), Reason>> for Received {
 /// A membership change.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum MemberEvent<'a> {
-    /// A peer joined, rejoined or refuted a suspicion. It may have missed updates.
+    /// A peer joined or rejoined, or refuted a suspicion in a small cluster. It may have missed
+    /// updates.
     Alive(Identity),
     /// The set of nodes that own keys changed. [`Context::ownership`] has the new set.
     OwnersChanged { previous: &'a Owners },

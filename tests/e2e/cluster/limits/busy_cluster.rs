@@ -80,6 +80,17 @@ rules:
         self.record(admitted);
     }
 
+    /// Like [`BusyCluster::send`], and runs `action` in the meantime.
+    pub(super) fn send_while(&mut self, nodes: &[usize], count: usize, action: impl FnOnce(&Self)) {
+        let web = &self.cluster.web;
+        let admitted = thread::scope(|scope| {
+            let clients = scope.spawn(|| send_concurrently(web, nodes, count));
+            action(self);
+            clients.join().unwrap()
+        });
+        self.record(admitted);
+    }
+
     /// Like [`BusyCluster::send`], and requires that all requests are admitted.
     #[track_caller]
     pub(super) fn send_within_quota(&mut self, nodes: &[usize], count: usize) {

@@ -7,6 +7,7 @@ mod busy_keys;
 mod earlier_releases;
 mod generator;
 mod partitions;
+mod pauses;
 mod scenarios;
 mod table;
 mod testbed;

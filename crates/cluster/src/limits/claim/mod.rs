@@ -29,8 +29,9 @@ use super::requests::RequestId;
 use super::supply::ROUNDING_TOLERANCE;
 use crate::wire::usage::GrantRow;
 
-/// A granted token is released if its outcome does not arrive within this time and its delay.
-const MAX_HOLD: Duration = Duration::from_secs(2);
+/// A granted token is released if its outcome does not arrive within this time and its delay. It
+/// must exceed the longest wait for another limit of the same request, which is 2.5 s.
+const MAX_HOLD: Duration = Duration::from_secs(3);
 /// Held tokens are claimed again at this interval, which keeps their reservation alive.
 const RENEW_INTERVAL: Duration = Duration::from_millis(100);
 const MIN_RETRY: Duration = Duration::from_millis(1);
@@ -196,6 +197,11 @@ impl Claim {
             && self.waiting.is_empty()
             && self.held.is_empty()
             && self.unreplicated() == 0
+    }
+
+    /// Whether any request has waited for at least `duration`.
+    pub(super) fn has_waited(&self, now: Instant, duration: Duration) -> bool {
+        self.waiting.front().is_some_and(|waiter| now >= waiter.since + duration)
     }
 
     /// Drops tokens and requests that have timed out, and returns those requests.

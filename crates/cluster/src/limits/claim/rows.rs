@@ -25,7 +25,7 @@ pub(in crate::limits) struct Targets {
     pub(in crate::limits) grantor: Option<Actor>,
     /// The grantor is standing in for the key's owner.
     pub(in crate::limits) failover: bool,
-    /// The key's owner and backup, if they are responsive.
+    /// The key's owner and backup, if they are responsive. An owner that is awaited counts too.
     pub(in crate::limits) owners: [Option<Actor>; 2],
     /// The owner or the backup is unresponsive.
     pub(in crate::limits) owner_missing: bool,
@@ -57,11 +57,11 @@ impl Claim {
         &mut self,
         now: Instant,
         context: &RowContext,
-        is_responsive: impl Fn(Actor) -> bool,
+        is_usable: impl Fn(Actor) -> bool,
         mut send: impl FnMut(Actor, ClaimRow, Urgency),
     ) {
         self.include_leased_tokens(now, context.targets.owner_missing);
-        self.update_replicas(now, &context.targets, is_responsive);
+        self.update_replicas(now, &context.targets, is_usable);
         // After a partial grant, one message (the probe) releases that part and requests nothing,
         // so that two nodes do not block each other with their parts.
         self.is_probing &= !self.waiting.is_empty();
@@ -126,9 +126,10 @@ impl Claim {
         if wanted > 0 {
             self.waiting.iter_mut().for_each(|waiter| _ = waiter.row.get_or_insert(self.last_row));
         }
+        // A new backup would take a forced row for a failover, and adopt the cached level, which
+        // includes reservations.
+        let is_overdue = is_grantor && self.has_waited(now, FORCE_AFTER);
         let replica = &mut self.replicas[index];
-        let is_overdue =
-            self.waiting.front().is_some_and(|waiter| now >= waiter.since + FORCE_AFTER);
         let row = ClaimRow {
             key: self.report.key.0.to_be_bytes(),
             total: self.report.total as u32,
@@ -184,18 +185,18 @@ impl Claim {
         if row.is_report() && !is_at_risk { self.urgency } else { Urgency::Immediate }
     }
 
-    /// Updates the nodes for which this claim keeps state: the `targets`, and any other responsive
+    /// Updates the nodes for which this claim keeps state: the `targets`, and any other usable
     /// node that may reserve tokens.
     fn update_replicas(
         &mut self,
         now: Instant,
         targets: &Targets,
-        is_responsive: impl Fn(Actor) -> bool,
+        is_usable: impl Fn(Actor) -> bool,
     ) {
         self.replicas.retain(|replica| {
             let is_needed =
                 replica.may_reserve() || targets.nodes().any(|node| node == replica.node);
-            let is_kept = is_needed && is_responsive(replica.node);
+            let is_kept = is_needed && is_usable(replica.node);
             if !is_kept {
                 for waiter in &mut self.waiting {
                     waiter.row.take_if(|row| replica.has_in_flight(*row));

@@ -17,6 +17,13 @@ const MIN_TIMEOUT: Duration = Duration::from_millis(150);
 const MAX_TIMEOUT: Duration = Duration::from_millis(1200);
 /// Timeout for a peer that has never responded, whose round-trip time is therefore unknown.
 pub(super) const INITIAL_TIMEOUT: Duration = Duration::from_millis(250);
+/// Silence before a peer is lost, less four round trips. It leaves a request time to reach a
+/// stand-in before its maximum wait of 2.5 s ends.
+pub(in crate::limits) const LOSS_TIMEOUT: Duration = Duration::from_millis(2200);
+/// The same in a large cluster, where a stand-in needs longer to notice further silent nodes.
+const PACED_LOSS_TIMEOUT: Duration = Duration::from_millis(1500);
+/// Silence before a response is late, plus two round trips. It allows four attempts.
+const LATE_AFTER: Duration = Duration::from_millis(35);
 /// Retransmission interval for an unresponsive peer.
 const PROBE_INTERVAL: Duration = Duration::from_millis(40);
 /// Maximum requests retransmitted to a silent peer. The others wait until it responds.
@@ -30,9 +37,20 @@ pub(super) struct Timing {
     pub(super) queueing: Option<RoundTrip>,
 }
 
+/// Whether a peer responds. A slow peer and a lost peer are both *unresponsive*.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Liveness {
+    #[default]
+    Responsive,
+    /// A request has timed out, but the peer may only be paused.
+    Slow { lost_at: Instant },
+    /// The peer has been silent for so long that no limit waits for it.
+    Lost,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Link {
-    pub(super) unresponsive: bool,
+    pub(super) liveness: Liveness,
     pub(super) epoch: u32,
     pub(super) pending: BTreeMap<u32, PendingRequest>,
     /// Start of the current wait for a response.
@@ -52,6 +70,39 @@ pub(super) struct PendingRequest {
 }
 
 impl Link {
+    pub(super) fn is_responsive(&self) -> bool {
+        self.liveness == Liveness::Responsive
+    }
+
+    /// Whether a response is overdue. This uses the fastest round trip, because pauses inflate the
+    /// smoothed estimate.
+    pub(super) fn is_late(&self, now: Instant) -> bool {
+        let allowed = LATE_AFTER + self.rtt.map_or(Duration::ZERO, |rtt| 2 * rtt.fastest);
+        self.waiting_since.is_some_and(|since| now >= since + allowed)
+    }
+
+    pub(super) fn loss_timeout(&self, pace: Pace) -> Duration {
+        let timeout = if pace.is_full() { LOSS_TIMEOUT } else { PACED_LOSS_TIMEOUT };
+        timeout.saturating_sub(self.rtt.map_or(Duration::ZERO, |rtt| 4 * rtt.smoothed))
+    }
+
+    /// Records that the peer has missed its [deadline](Link::deadline).
+    pub(super) fn record_timeout(&mut self, now: Instant, pace: Pace) {
+        let lost_at = match self.liveness {
+            Liveness::Responsive => self.waiting_since.unwrap_or(now) + self.loss_timeout(pace),
+            Liveness::Slow { lost_at } => lost_at,
+            Liveness::Lost => return,
+        };
+        self.liveness = if now < lost_at { Liveness::Slow { lost_at } } else { Liveness::Lost };
+    }
+
+    /// Keeps this node's own stall from counting as silence of the peer.
+    pub(super) fn discount_stall(&mut self, stall: Duration) {
+        if let Liveness::Slow { lost_at } = &mut self.liveness {
+            *lost_at += stall;
+        }
+    }
+
     pub(super) fn timeout(&self, timing: Timing) -> Duration {
         let Some(rtt) = self.expected_rtt(timing) else { return INITIAL_TIMEOUT };
         let minimum = if self.rtt.is_some() { MIN_TIMEOUT } else { INITIAL_TIMEOUT };
@@ -67,11 +118,16 @@ impl Link {
         self.rtt.into_iter().chain(timing.queueing).max_by_key(|rtt| rtt.smoothed)
     }
 
-    /// When the peer becomes unresponsive if it stays silent, or `None` if no response is awaited.
+    /// When the pending requests fail if the peer stays silent, or `None` if there are none.
     pub(super) fn deadline(&self, timing: Timing) -> Option<Instant> {
         let since = self.waiting_since?;
         let timeout = self.timeout(timing);
-        Some(since + if self.is_urgent() { timeout } else { timing.pace.stretch(timeout) })
+        let deadline =
+            since + if self.is_urgent() { timeout } else { timing.pace.stretch(timeout) };
+        match self.liveness {
+            Liveness::Slow { lost_at } => Some(deadline.min(lost_at)),
+            Liveness::Responsive | Liveness::Lost => Some(deadline),
+        }
     }
 
     /// Whether any pending request is not a background request.
@@ -90,7 +146,7 @@ impl Link {
     /// first few, a request is included only if the peer has responded since it was last sent.
     pub(super) fn retransmissions(&self, timing: Timing) -> impl Iterator<Item = (u32, Instant)> {
         let (pace, timeout) = (timing.pace, self.timeout(timing));
-        let interval = if self.unresponsive {
+        let interval = if !self.is_responsive() {
             PROBE_INTERVAL
         } else {
             let rtt = self.expected_rtt(timing);

@@ -2,7 +2,8 @@
 //!
 //! A request is retransmitted until its response arrives. Retransmissions also travel through a
 //! third node, so one broken link does not make a peer look dead. A peer that responds on no route
-//! for [`Links::timeout`] becomes unresponsive, and its pending requests fail.
+//! for [`Links::timeout`] becomes unresponsive, and its pending requests fail. Such a peer counts
+//! as *slow* until [`Links::loss_timeout`], and as *lost* afterward.
 //!
 //! No client waits for a *background* request. After a membership change, every node sends one to
 //! every peer, so a large cluster limits their rate and gives them more time.
@@ -16,7 +17,8 @@ use std::time::{Duration, Instant};
 use tidegate_base::common::Actor;
 
 use self::background::Background;
-use self::link::{INITIAL_TIMEOUT, Link, PendingRequest, Timing};
+pub(super) use self::link::LOSS_TIMEOUT;
+use self::link::{INITIAL_TIMEOUT, Link, Liveness, PendingRequest, Timing};
 use super::LimitedKey;
 use super::message_queue::{MAX_DELAY, MessageQueue, Path, Urgency};
 use super::round_trip::RoundTrip;
@@ -122,7 +124,22 @@ impl Links {
 
     /// Whether requests to `peer` can be expected to succeed.
     pub(super) fn is_responsive(&self, peer: Actor) -> bool {
-        self.peers.get(&peer).is_some_and(|link| !link.unresponsive)
+        self.peers.get(&peer).is_some_and(Link::is_responsive)
+    }
+
+    /// Whether `peer` is unresponsive, but not yet lost.
+    pub(super) fn is_slow(&self, peer: Actor) -> bool {
+        self.peers.get(&peer).is_some_and(|link| matches!(link.liveness, Liveness::Slow { .. }))
+    }
+
+    /// See [`Link::is_late`].
+    pub(super) fn is_late(&self, now: Instant, peer: Actor) -> bool {
+        self.peers.get(&peer).is_some_and(|link| link.is_late(now))
+    }
+
+    /// How long `peer` may be silent before it is lost.
+    pub(super) fn loss_timeout(&self, peer: Actor) -> Duration {
+        self.peers.get(&peer).map_or(LOSS_TIMEOUT, |link| link.loss_timeout(self.timing.pace))
     }
 
     /// How long `peer` may be silent before it is unresponsive.
@@ -266,7 +283,7 @@ impl Links {
         for peer in &self.waiting {
             let Some(link) = self.peers.get_mut(peer) else { continue };
             if link.deadline(self.timing).is_some_and(|deadline| now >= deadline) {
-                link.unresponsive = true;
+                link.record_timeout(now, self.timing.pace);
                 self.unresponsive.insert(*peer);
                 failed.extend(link.take_pending(*peer));
             }
@@ -306,7 +323,8 @@ impl Links {
 
     /// Starts a new epoch after this node stalled. Requests that waited in its socket become stale.
     /// Returns this node's pending requests, which are outdated as well.
-    pub(super) fn resume(&mut self, now: Instant) -> Vec<SentRequest> {
+    pub(super) fn resume(&mut self, now: Instant, stall: Duration) -> Vec<SentRequest> {
+        self.peers.values_mut().for_each(|link| link.discount_stall(stall));
         self.background.pause(now + PAUSE_AFTER_STALL);
         self.epoch += 1;
         self.outbox = MessageQueue::default();
@@ -380,7 +398,7 @@ impl Links {
             via,
             link.rtt.map_or(Duration::ZERO, |rtt| rtt.smoothed),
         );
-        let had_timed_out = std::mem::take(&mut link.unresponsive);
+        let had_timed_out = std::mem::take(&mut link.liveness) != Liveness::Responsive;
         link.last_response = Some(now);
         let is_stale = response == Response::Stale;
         let pending = if is_stale { None } else { link.pending.remove(&seq) };
@@ -426,7 +444,7 @@ impl Links {
             peer_epoch: link.map_or(0, |link| link.epoch),
             owners_digest: 0,
             has_backlog: false,
-            bypassed: link.is_some_and(|link| link.unresponsive),
+            bypassed: link.is_some_and(|link| !link.is_responsive()),
             body,
             extension: Extension::default(),
             recent: Vec::new(),
@@ -474,6 +492,31 @@ mod tests {
         let urgent = attempts_until_timeout(Pace::new(99, 1), false);
         assert!((5..=7).contains(&urgent.0) && urgent.1 == 250, "{urgent:?}");
         assert_eq!(attempts_until_timeout(Pace::new(99, 1), true), (4, 2750));
+    }
+
+    #[test]
+    fn silent_peer_is_lost_after_a_time_that_excludes_local_stalls() {
+        let [local, peer] = [1, 2].map(|n| Actor { node: NodeId(n), boot: BootId::new(1) });
+        for stall in [Duration::ZERO, Duration::from_secs(5)] {
+            let start = time::now();
+            let mut links = Links::new(local, start);
+            links.set_peers(&[peer].into());
+            let time_out = |links: &mut Links, mut now: Instant| {
+                links.send(now, peer, Request::Status);
+                while links.poll(now, &mut Routes::default()).is_empty() {
+                    links.take_output(now, &Routes::default());
+                    now = links.next_deadline().expect("a request is pending");
+                }
+                now
+            };
+            let mut now = time_out(&mut links, start) + stall;
+            links.resume(now, stall);
+            while links.is_slow(peer) {
+                now = time_out(&mut links, now);
+            }
+            assert_eq!(now - start, LOSS_TIMEOUT + stall);
+            assert!(!links.is_responsive(peer));
+        }
     }
 
     #[test]

@@ -22,6 +22,8 @@ const POLL_INTERVALS: (Duration, Duration) = (Duration::from_millis(1), Duration
 pub(super) struct Position {
     index: u32,
     logged_at: Instant,
+    /// The log's `total_stall` at `logged_at`.
+    earlier_stall: Duration,
 }
 
 #[derive(Debug, Default)]
@@ -42,6 +44,8 @@ pub(super) struct RecallLog {
     is_announced: bool,
     /// The term has ended leases, or a request has waited for its confirmation.
     is_term_urgent: bool,
+    /// The sum of this node's stalls, during which it could receive no confirmation.
+    total_stall: Duration,
 }
 
 #[derive(Debug)]
@@ -125,7 +129,14 @@ impl RecallLog {
     /// Appends a recall. Before the grant, no node has a lease, so the entry needs no confirmation.
     pub(super) fn append(&mut self, now: Instant, row: RecallRow) -> Position {
         self.entries.push_back((now, row));
-        Position { index: if self.is_granted() { self.end() } else { 0 }, logged_at: now }
+        let index = if self.is_granted() { self.end() } else { 0 };
+        Position { index, logged_at: now, earlier_stall: self.total_stall }
+    }
+
+    /// Postpones the timeouts of all confirmations by the time that this node was stalled.
+    pub(super) fn postpone(&mut self, stall: Duration) {
+        self.total_stall += stall;
+        self.readers.values_mut().for_each(|reader| reader.unconfirmed_since += stall);
     }
 
     /// Lets each node use the leases once it has received the entries so far.
@@ -139,30 +150,27 @@ impl RecallLog {
         &self,
         now: Instant,
         position: Position,
-        is_responsive: impl Fn(Actor) -> bool,
+        is_awaited: impl Fn(Actor) -> bool,
     ) -> u32 {
-        if self.is_confirmed(position) || now >= position.logged_at + CONFIRMATION_TIMEOUT {
+        let timeout = CONFIRMATION_TIMEOUT + (self.total_stall - position.earlier_stall);
+        if self.is_confirmed(position) || now >= position.logged_at + timeout {
             return 0;
         }
         let owing = self.readers.iter().filter(|(node, reader)| {
-            reader.progress.confirmed < Some(position.index) && is_responsive(**node)
+            reader.progress.confirmed < Some(position.index) && is_awaited(**node)
         });
         owing.count() as u32
     }
 
     /// The number of nodes that may still spend the leases of an earlier term.
-    pub(super) fn unconfirmed_term(
-        &self,
-        now: Instant,
-        is_responsive: impl Fn(Actor) -> bool,
-    ) -> u32 {
+    pub(super) fn unconfirmed_term(&self, now: Instant, is_awaited: impl Fn(Actor) -> bool) -> u32 {
         if self.is_term_confirmed() {
             return 0;
         }
         let owing = self.readers.iter().filter(|(node, reader)| {
             reader.progress.confirmed.is_none()
                 && now < reader.unconfirmed_since + CONFIRMATION_TIMEOUT
-                && is_responsive(**node)
+                && is_awaited(**node)
         });
         owing.count() as u32
     }

@@ -42,6 +42,10 @@ fn lease_is_set_aside_until_its_node_confirms_or_falls_silent() {
     assert_eq!(log.unconfirmed(now, position, |_| true), 1);
     assert_eq!(log.unconfirmed(now, position, |node| node != B), 0);
     assert_eq!(log.unconfirmed(now + CONFIRMATION_TIMEOUT, position, |_| true), 0);
+    // The owner's own stall does not count.
+    log.postpone(CONFIRMATION_TIMEOUT);
+    assert_eq!(log.unconfirmed(now + CONFIRMATION_TIMEOUT, position, |_| true), 1);
+    assert_eq!(log.unconfirmed(now + 2 * CONFIRMATION_TIMEOUT, position, |_| true), 0);
     assert_eq!(log.due(now, now, true, |_| true), [B]);
     exchange(&mut log, now, B, 0);
     assert_eq!((log.unconfirmed(now, position, |_| true), log.backlog()), (0, 0));

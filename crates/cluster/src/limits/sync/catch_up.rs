@@ -7,6 +7,10 @@
 //! After a stall or a membership change, only the next members in rank can have granted a key's
 //! tokens, apart from nodes that have joined or are leaving. The owner fetches the key from them
 //! alone. After a stall, it also spreads out its status requests, because it may be overloaded.
+//!
+//! Some limits wait for a slow owner, so a brief interruption normally causes no stand-in for their
+//! keys. The fetch is then only a precaution, and does not wait for a late peer. Otherwise, nodes
+//! that pause in turn might never run together for long enough to complete it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -40,6 +44,14 @@ enum Missing {
     AnyKey,
 }
 
+/// The length of a stall of this node, or of the silence of a peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Interruption {
+    /// The interrupted node was slow, but not lost.
+    Brief,
+    Long,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct CatchUp {
     peers: BTreeMap<Actor, PeerStatus>,
@@ -61,6 +73,8 @@ struct PeerStatus {
     missing: Missing,
     /// `missing` has been `AnyKey` since this node's term was last confirmed.
     had_any_key: bool,
+    /// Only brief interruptions and their backlogs have caused `missing`.
+    is_precaution: bool,
     /// Requests wait for the next status response.
     is_urgent: bool,
     /// The peer or this node may have acted as if the other had failed.
@@ -148,18 +162,23 @@ impl CatchUp {
 
     /// Assumes that other nodes have stood in for this node, and abandons all fetches. A peer that
     /// has `returned` after its silence may have granted the tokens of any key.
-    pub(super) fn record_interruption(&mut self, now: Instant, returned: Option<Actor>) {
+    pub(super) fn record_interruption(
+        &mut self,
+        now: Instant,
+        returned: Option<Actor>,
+        interruption: Interruption,
+    ) {
         if let Some(status) = returned.and_then(|peer| self.peers.get_mut(&peer)) {
-            status.mark_out_of_sync(Missing::AnyKey, now);
+            status.mark_interrupted(Missing::AnyKey, now, interruption);
         }
-        self.mark_stand_ins(now);
+        self.mark_stand_ins(now, interruption);
         self.abandon_fetches();
     }
 
-    fn mark_stand_ins(&mut self, now: Instant) {
+    fn mark_stand_ins(&mut self, now: Instant, interruption: Interruption) {
         for (position, status) in (0..).zip(self.peers_mut().values_mut()) {
-            status.was_interrupted = true;
-            status.mark_out_of_sync(Missing::StandInKeys, now + position * STATUS_SPACING);
+            let request_at = now + position * STATUS_SPACING;
+            status.mark_interrupted(Missing::StandInKeys, request_at, interruption);
         }
     }
 
@@ -179,7 +198,7 @@ impl CatchUp {
     /// the stand-ins, because a fetch from all peers for each claim would overload it.
     pub(super) fn record_disagreement(&mut self, links: &Links, now: Instant) {
         if links.is_paced() {
-            self.mark_stand_ins(now);
+            self.mark_stand_ins(now, Interruption::Long);
         } else {
             self.mark_peers_out_of_sync(now);
         }
@@ -196,13 +215,14 @@ impl CatchUp {
     /// keys queued for this node. The stand-ins are if it considered this node unresponsive.
     pub(super) fn record_header(&mut self, now: Instant, from: Actor, message: &UsageMessage) {
         if message.bypassed {
-            self.mark_stand_ins(now);
+            self.mark_stand_ins(now, Interruption::Brief);
         }
         let Some(status) = self.peers.get_mut(&from) else { return };
         status.owners_digest = Some(message.owners_digest);
         if message.has_backlog {
             self.is_settled = false;
-            status.mark_out_of_sync(Missing::AnyKey, now);
+            // Every pause of a backup causes a backlog. A handover has a mark of its own.
+            status.mark_as_precaution(Missing::AnyKey, now);
         }
     }
 
@@ -317,12 +337,34 @@ impl PeerStatus {
     /// response to a request that is already in flight cannot clear this state.
     fn mark_out_of_sync(&mut self, missing: Missing, request_at: Instant) {
         self.missing = self.missing.max(missing);
+        self.is_precaution = false;
         self.had_any_key |= missing == Missing::AnyKey;
         let scheduled = self.next_request_at.get_or_insert(request_at);
         *scheduled = (*scheduled).min(request_at + STATUS_INTERVAL);
         if let Some((_, outdated)) = &mut self.request {
             *outdated = true;
         }
+    }
+
+    /// Like [`PeerStatus::mark_out_of_sync`], because a node may have acted without another.
+    fn mark_interrupted(
+        &mut self,
+        missing: Missing,
+        request_at: Instant,
+        interruption: Interruption,
+    ) {
+        match interruption {
+            Interruption::Brief => self.mark_as_precaution(missing, request_at),
+            Interruption::Long => self.mark_out_of_sync(missing, request_at),
+        }
+        self.was_interrupted = true;
+    }
+
+    /// Like [`PeerStatus::mark_out_of_sync`], but gives a fetch no reason to wait for a late response.
+    fn mark_as_precaution(&mut self, missing: Missing, request_at: Instant) {
+        let has_other_cause = self.missing != Missing::Nothing && !self.is_precaution;
+        self.mark_out_of_sync(missing, request_at);
+        self.is_precaution = !has_other_cause;
     }
 
     /// Updates the schedule from the state of the link, and returns whether a request is due.
@@ -372,13 +414,15 @@ impl CatchUp {
     }
 
     /// Fetches the usage of `key` from the peers that may have newer usage than this node. Returns
-    /// `None` until all of them have responded, and the caller tries again later.
+    /// `None` until all of them have responded, and the caller tries again later. With
+    /// `skips_late_peers`, a fetch that is only a precaution does not wait for a late response.
     pub(super) fn fetch(
         &mut self,
         tables: &OwnerTables,
         links: &Links,
         now: Instant,
         key: LimitedKey,
+        skips_late_peers: bool,
     ) -> Option<FetchResult> {
         if self.is_settled && self.fetches.is_empty() {
             return Some(FetchResult::default());
@@ -386,6 +430,14 @@ impl CatchUp {
         self.last_claim = Some(now);
         let ttl = self.fetch_ttl(links);
         let CatchUp { peers, fetches, unsent, .. } = self;
+        let is_skipped = |peer: &Actor| {
+            skips_late_peers
+                && links.is_late(now, *peer)
+                && peers.get(peer).is_some_and(|status| status.is_precaution)
+        };
+        if let Some(fetch) = fetches.get_mut(&key) {
+            fetch.pending.retain(|peer, _| !is_skipped(peer));
+        }
         match fetches.get(&key) {
             Some(fetch) if !fetch.pending.is_empty() => return None,
             Some(fetch) if now < fetch.updated_at + ttl => return Some(fetch.result),
@@ -400,7 +452,8 @@ impl CatchUp {
             Missing::StandInKeys => stand_ins.contains(peer),
             Missing::AnyKey => links.is_responsive(**peer),
         });
-        let sources: BTreeSet<Actor> = sources.map(|(peer, _)| *peer).collect();
+        let sources: BTreeSet<Actor> =
+            sources.map(|(peer, _)| *peer).filter(|peer| !is_skipped(peer)).collect();
         if sources.is_empty() {
             return Some(FetchResult::default());
         }

@@ -10,6 +10,7 @@ use super::lost_owners::LostOwners;
 use super::resets::Resets;
 use super::schedule::Schedule;
 use super::tables::OwnerTables;
+use super::tables::spares::LONG_QUOTA_PERIOD;
 use super::transport::Transport;
 use crate::limits::LimitedKey;
 
@@ -45,6 +46,22 @@ impl Context<'_> {
         node == self.tables.local() || self.transport.links.is_responsive(node)
     }
 
+    /// Whether `node` is a slow peer for which `limit` still waits.
+    pub(super) fn waits_for(&self, limit: LimitId, node: Actor) -> bool {
+        self.transport.links.is_slow(node) && self.waits_for_slow_peers(limit)
+    }
+
+    /// Whether `limit` prefers a delay to a decision without the usage on a paused node. This applies
+    /// to strict limits, and to long quotas, whose refill would not repay an excess soon.
+    fn waits_for_slow_peers(&self, limit: LimitId) -> bool {
+        if self.tables.catalog().is_some_and(|catalog| catalog.strict.contains(&limit)) {
+            return true;
+        }
+        let meter = self.tables.meter(limit, self.levels);
+        meter.is_some_and(|meter| meter.lasts_for(LONG_QUOTA_PERIOD))
+            && self.levels.lease_sizes(limit).is_none()
+    }
+
     pub(super) fn all_members_respond(&self) -> bool {
         let members = self.tables.owners().members();
         !self.transport.links.unresponsive_peers().iter().any(|peer| members.contains(peer))
@@ -57,13 +74,16 @@ impl Context<'_> {
 
     /// See [`CatchUp::fetch`].
     pub(super) fn fetch(&mut self, now: Instant, key: LimitedKey) -> Option<FetchResult> {
+        let skips_late_peers = self.catch_up.was_interrupted() && self.waits_for_slow_peers(key.0);
         let (tables, links) = (&*self.tables, &self.transport.links);
+        let mut fetch =
+            |key: LimitedKey| self.catch_up.fetch(tables, links, now, key, skips_late_peers);
         let mut has_sources = true;
         // The result for `key` includes the reservations in its sources, so only their usage is needed.
         for source in tables.sources(key.0) {
-            has_sources &= self.catch_up.fetch(tables, links, now, (source, key.1)).is_some();
+            has_sources &= fetch((source, key.1)).is_some();
         }
-        let result = self.catch_up.fetch(tables, links, now, key)?;
+        let result = fetch(key)?;
         has_sources.then_some(result)
     }
 }

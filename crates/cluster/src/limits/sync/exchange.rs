@@ -7,7 +7,8 @@ use tidegate_base::common::{Actor, KeyHash, LimitId};
 use tidegate_limits::{LevelSink, UsageSource};
 
 use super::LimitSync;
-use crate::limits::links::{Incoming, Requester, SentRequest};
+use super::catch_up::Interruption;
+use crate::limits::links::{Incoming, LOSS_TIMEOUT, Requester, SentRequest};
 use crate::routes::Routes;
 use crate::wire::pack;
 use crate::wire::records::Record;
@@ -71,6 +72,8 @@ impl LimitSync {
             }
         }
         let was_responsive = origin.is_none_or(|origin| self.transport.links.is_responsive(origin));
+        let was_slow =
+            !was_responsive && origin.is_some_and(|origin| self.transport.links.is_slow(origin));
         match self.transport.links.receive(now, sender, message, routes) {
             Some(Incoming::Request(from, request)) => {
                 let response = self.serve(now, (from, same_view), request, usage, levels);
@@ -88,7 +91,8 @@ impl LimitSync {
             && origin.is_some_and(|origin| self.transport.links.is_responsive(origin))
         {
             // This node may be the one that was cut off.
-            self.catch_up.record_interruption(now, origin);
+            let interruption = if was_slow { Interruption::Brief } else { Interruption::Long };
+            self.catch_up.record_interruption(now, origin, interruption);
             self.owner.forget_fetched_keys();
         }
     }
@@ -127,9 +131,13 @@ impl LimitSync {
         let failed = self.transport.links.poll(now, routes);
         let mut last_failed = None;
         for sent in failed {
-            let is_claim = matches!(sent.request, Request::Claims(..));
+            let (.., cx) = self.roles(levels);
+            let fails_over = match &sent.request {
+                Request::Claims(limit, _) => !cx.waits_for(LimitId(limit.id), sent.to),
+                _ => false,
+            };
             // Failures are grouped by peer, so this counts one failover for each peer.
-            if is_claim && last_failed.replace(sent.to) != Some(sent.to) {
+            if fails_over && last_failed.replace(sent.to) != Some(sent.to) {
                 self.transport.totals.failovers += 1;
             }
             self.handle_failure(now, sent);
@@ -171,12 +179,15 @@ impl LimitSync {
         if gap < STALL_THRESHOLD {
             return;
         }
-        for sent in self.transport.links.resume(now) {
+        for sent in self.transport.links.resume(now, gap) {
             self.handle_failure(now, sent);
         }
         self.holder.resume(gap);
-        self.owner.resume(now);
-        self.catch_up.record_interruption(now, None);
+        self.owner.resume(now, gap);
+        // The margin covers distant peers, whose timeout is shorter.
+        let interruption =
+            if gap < LOSS_TIMEOUT / 2 { Interruption::Brief } else { Interruption::Long };
+        self.catch_up.record_interruption(now, None, interruption);
     }
 
     /// Serves a peer's request. `same_view` is whether both nodes select the same key owners.

@@ -9,6 +9,7 @@ use tidegate_limits::LevelSink;
 
 use super::tables::OwnerTables;
 use crate::limits::LimitedKey;
+use crate::limits::links::LOSS_TIMEOUT;
 use crate::limits::owners::{KeyOwners, Owners};
 
 /// Members that are removed within this time of each other may have failed together.
@@ -51,6 +52,12 @@ impl LostOwners {
             });
             series.last_removal = now;
         }
+    }
+
+    /// Whether a member has failed so recently that requests may still be waiting because of it.
+    pub(super) fn has_recent_failure(&self, now: Instant) -> bool {
+        let is_recent = |series: &Series| now < series.last_removal + LOSS_TIMEOUT;
+        self.0.as_ref().is_some_and(|series| !series.failed.is_empty() && is_recent(series))
     }
 
     /// Whether this node was the owner or the backup of a key before any recent failures.

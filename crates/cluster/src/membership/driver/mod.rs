@@ -191,6 +191,11 @@ impl Driver {
         self.effects.lag.slowdown()
     }
 
+    /// Makes the current probe round count as late.
+    pub(crate) fn record_lag(&mut self) {
+        self.effects.lag.record_delay();
+    }
+
     /// The time until all peers know that a node has failed, at the current size and slowdown.
     pub fn failure_detection_time(&self) -> Duration {
         let growth = self.config.suspect_to_down_after - self.profile.suspicion_timeout();

@@ -131,6 +131,13 @@ pub struct MemberChange {
     pub is_new: bool,
 }
 
+impl MemberChange {
+    /// Whether a suspect has turned out to be alive.
+    pub(crate) fn is_refutation(&self) -> bool {
+        self.state == MemberState::Alive && !self.is_new && !self.rejoined
+    }
+}
+
 /// Record of a peer.
 #[derive(Clone, Debug)]
 pub struct MemberRecord {

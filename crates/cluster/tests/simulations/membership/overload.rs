@@ -107,6 +107,25 @@ fn loss_of_a_third_of_the_nodes_fails_no_other_node() {
     assert_eq!(sim.fabric.false_failures, []);
 }
 
+/// Half of the nodes run promptly, as they do at a higher priority, and the others get CPU time less
+/// and less often.
+#[test]
+#[ignore = "slow without optimization"]
+fn prompt_nodes_slow_down_for_starved_nodes() {
+    for seed in cases([1, 2, 3]) {
+        let mut sim = start(seed, 40, 2.0);
+        wait(&mut sim, 30 * SECOND, is_whole);
+        sim.run(10 * SECOND);
+        let generations = sim.fabric.generations();
+        for seconds in [1, 2, 2, 3, 3, 4, 4, 5, 5, 6] {
+            (20..40).for_each(|host| sim.fabric.stall(host, seconds * SECOND));
+            sim.run(seconds * SECOND + SECOND / 20);
+        }
+        wait(&mut sim, 30 * SECOND, is_whole);
+        assert_eq!(sim.fabric.generations(), generations, "a node was declared dead");
+    }
+}
+
 #[test]
 fn idle_cost_does_not_grow_with_the_cluster() {
     for nodes in cases([3, 30]) {

@@ -10,7 +10,7 @@ use crate::cluster_api::LimitCatalog;
 use crate::limiter::Limiter;
 use crate::limiter::reload::renames::Renames;
 use crate::limiter::tiers::tier_name;
-use crate::plan::LimitScope;
+use crate::plan::{Consistency, LimitScope};
 
 /// Builds the ID mappings for peers that know a limit by another ID: its ID before a reload or
 /// restart. An alias never shadows a current ID.
@@ -33,6 +33,9 @@ pub(super) fn build_catalog(
         }
         if limiter.is_metered() {
             catalog.metered.insert(*id);
+        }
+        if limiter.plan().sharing.consistency == Consistency::Strict {
+            catalog.strict.insert(*id);
         }
         if let Some(index) =
             limiter.tier_index.lock().as_ref().filter(|index| index.plans.len() > 1)

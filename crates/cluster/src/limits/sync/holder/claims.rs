@@ -12,7 +12,7 @@ use tidegate_limits::{LeaseAck, OwnerReply, TokenTerms, UsageReport, UsageSource
 use super::Holder;
 use super::open_claims::key_of;
 use crate::limits::LimitedKey;
-use crate::limits::claim::{RowContext, Targets};
+use crate::limits::claim::{Claim, RowContext, Targets};
 use crate::limits::message_queue::Urgency;
 use crate::limits::owners::KeyOwners;
 use crate::limits::requests::RequestId;
@@ -293,10 +293,10 @@ impl Holder {
         limit: Option<&ClaimedLimit>,
         outgoing: &mut Outgoing,
     ) {
-        let owners = cx.tables.owners().for_key(key.0, key.1);
-        let targets = owners.map(|owners| targets_of(cx, key, owners));
-        let grantor = targets.and_then(|targets| targets.grantor);
         let Some((claim, timer)) = self.claims.open.get_mut(&key) else { return };
+        let owners = cx.tables.owners().for_key(key.0, key.1);
+        let targets = owners.map(|owners| targets_of(cx, now, (key, &**claim), owners));
+        let grantor = targets.and_then(|targets| targets.grantor);
         let is_removed = targets.is_none() || limit.is_none_or(|limit| limit.is_removed);
         // Without a grantor, the workers decide from their local tables.
         if is_removed || grantor.is_none() {
@@ -332,9 +332,9 @@ impl Holder {
             max_unreported: (grantor == Some(cx.tables.local()))
                 .then(|| (meter.burst() * MAX_UNREPORTED_SHARE) as u16),
         };
-        let is_responsive = |node| cx.is_responsive(node);
+        let is_usable = |node| Some(node) == grantor || cx.is_responsive(node);
         let mut is_awaited = false;
-        claim.send_rows(now, &context, is_responsive, |to, row, urgency| {
+        claim.send_rows(now, &context, is_usable, |to, row, urgency| {
             is_awaited |= row.is_awaited;
             let (rows, highest) = outgoing
                 .entry(Destination { is_last: *has_plans && row.wanted > 0, to, limit: key.0 })
@@ -382,16 +382,35 @@ pub(super) fn max_leased_wait(round_trip: Duration) -> Duration {
     MAX_LEASED_WAIT + 4 * round_trip
 }
 
-/// The node that grants the tokens of `key`: its owner, its backup, or else the next member in rank,
-/// whichever is the first that is responsive.
+/// The first responsive node that can grant the tokens of `key`: its owner, its backup, or else the
+/// next member in rank.
 fn token_grantor(cx: &Context<'_>, (limit, key): LimitedKey) -> Option<Actor> {
     cx.tables.owners().first_usable(limit, key, |member| cx.is_responsive(member))
 }
 
-/// Returns the nodes to contact about `key`: its grantor and its responsive `owners`.
-fn targets_of(cx: &Context<'_>, key: LimitedKey, owners: KeyOwners) -> Targets {
-    let [primary, backup] = [Some(owners.primary), owners.backup]
+/// Returns the nodes to contact about `key`: its grantor and its responsive `owners`. A slow owner
+/// stays the grantor while the limit waits for it.
+fn targets_of(
+    cx: &mut Context<'_>,
+    now: Instant,
+    (key, claim): (LimitedKey, &Claim),
+    owners: KeyOwners,
+) -> Targets {
+    let [mut primary, backup] = [Some(owners.primary), owners.backup]
         .map(|owner| owner.filter(|owner| cx.is_responsive(*owner)));
+    // An owner that keeps pausing may never be lost, so the wait of each request is bounded too.
+    if primary.is_none()
+        && cx.waits_for(key.0, owners.primary)
+        && !claim.has_waited(now, cx.transport.links.loss_timeout(owners.primary))
+    {
+        primary = Some(owners.primary);
+        // After the wait, no time would be left to find out that the stand-ins are silent too.
+        if !claim.waiting.is_empty()
+            && let Some(stand_in) = token_grantor(cx, key)
+        {
+            cx.catch_up.ping(now, stand_in);
+        }
+    }
     Targets {
         grantor: primary.or_else(|| token_grantor(cx, key)),
         failover: primary.is_none(),

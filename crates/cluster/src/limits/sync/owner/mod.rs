@@ -8,7 +8,7 @@ mod recalls;
 mod reserving;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use tidegate_base::common::{Actor, LimitId};
 
@@ -74,8 +74,10 @@ impl Owner {
         })
     }
 
-    /// Records the end of a stall, during which no node could renew its reservations.
-    pub(super) fn resume(&mut self, now: Instant) {
+    /// Records the end of a stall, during which no node could renew its reservations or confirm
+    /// a recall.
+    pub(super) fn resume(&mut self, now: Instant, stall: Duration) {
+        self.slow_leases.postpone(stall);
         self.resumed_at = Some(now);
         self.reservations.renew_all(now);
     }

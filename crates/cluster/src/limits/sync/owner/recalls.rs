@@ -86,6 +86,11 @@ impl SlowLeases {
         }
     }
 
+    /// See [`RecallLog::postpone`].
+    pub(super) fn postpone(&mut self, stall: Duration) {
+        self.log.postpone(stall);
+    }
+
     /// Whether this node logs recalls, because it has granted the leases or is about to.
     fn is_logging(&self) -> bool {
         self.scan.is_some() || self.log.is_granted()
@@ -320,12 +325,18 @@ impl Owner {
             return verdict;
         }
         let local = cx.tables.local();
-        // A stand-in does not wait for the owners that the requester has found unresponsive.
         let is_awaited = |node| {
+            // A paused node may have unreported tokens. But a request that has waited for a former
+            // owner has no time left for it.
+            if !cx.is_responsive(node) {
+                return cx.waits_for(key.0, node)
+                    && cx.tables.is_primary(key)
+                    && !cx.lost_owners.has_recent_failure(now);
+            }
+            // A stand-in does not wait for the owners that the requester has found unresponsive.
             let mut bypassed =
                 cx.tables.owners().ranked(key.0, key.1).take_while(|member| *member != local);
-            cx.is_responsive(node)
-                && (cx.tables.is_leaving() || !bypassed.any(|member| member == node))
+            cx.tables.is_leaving() || !bypassed.any(|member| member == node)
         };
         let leases = &mut self.slow_leases;
         verdict.set_aside = MAX_SLOW_LEASE * leases.log.unconfirmed_term(now, is_awaited);

@@ -16,7 +16,7 @@ use crate::wire::usage::UsageRecords;
 /// In a cluster of up to this size, every member has a copy of every key of a long quota.
 pub(in crate::limits::sync) const MAX_FULLY_COPIED_MEMBERS: usize = 5;
 /// A long quota has a window of at least this length, or takes this long to refill.
-const LONG_QUOTA_PERIOD: Duration = Duration::from_secs(3600);
+pub(in crate::limits::sync) const LONG_QUOTA_PERIOD: Duration = Duration::from_secs(3600);
 
 impl OwnerTables {
     /// The long quotas that have changed keys, starting at `first` and wrapping around.

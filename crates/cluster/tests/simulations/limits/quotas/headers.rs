@@ -91,9 +91,19 @@ fn parallel_requests_beyond_the_lease_include_the_usage_of_other_nodes() {
 }
 
 #[test]
+fn long_quota_states_the_local_count_while_it_waits_for_its_owner() {
+    let mut harness = advertising(LAN, daily_window(100));
+    let client = client_with_usage(&mut harness);
+    harness.kill(0);
+    assert!((89..=99).contains(&remaining(&mut harness, 1, client)));
+    let wait = harness.response_waits[0];
+    assert!((200 * STEP..220 * STEP).contains(&wait), "{wait:?}");
+}
+
+#[test]
 fn backup_supplies_the_count_if_the_owner_is_killed() {
     for node in [1, 2] {
-        let mut harness = advertising(LAN, daily_window(100));
+        let mut harness = advertising(LAN, bucket(100.0, 1800.0));
         let client = client_with_usage(&mut harness);
         harness.kill(0);
         assert_eq!(remaining(&mut harness, node, client), 89);

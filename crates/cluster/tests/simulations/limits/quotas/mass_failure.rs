@@ -37,6 +37,7 @@ fn exhausted_quotas_stay_exhausted_and_new_clients_wait_briefly() {
     assert_eq!(offer(&mut harness, 300, 3, |index| kept[index as usize % kept.len()]), 0);
     harness.waits.sort_unstable();
     let p99 = harness.waits[harness.waits.len() * 99 / 100];
-    assert!(p99 < SECOND, "{p99:?}");
+    // A request waits for a dead owner, but never for so long that the local table decides.
+    assert!(p99 < 2400 * STEP, "{p99:?}");
     assert_eq!(harness.fabric.false_failures, []);
 }

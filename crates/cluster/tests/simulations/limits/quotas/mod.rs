@@ -17,6 +17,7 @@ mod messages;
 mod metered;
 mod overrides;
 mod partitions;
+mod pauses;
 mod plans;
 mod recalls;
 mod refunds;

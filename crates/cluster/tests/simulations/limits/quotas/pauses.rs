@@ -1,0 +1,131 @@
+//! Strict limits and long quotas wait for nodes that pause, but only for a bounded time.
+
+use tidegate_limits::Consistency;
+
+use super::messages::settled;
+use super::*;
+
+const QUOTA: u32 = 100;
+/// Beyond this time, a request would soon be decided by the local table.
+const LONGEST_WAIT: Duration = Duration::from_millis(2400);
+
+fn strict(mut limit: LimitPlan) -> LimitPlan {
+    limit.sharing.consistency = Consistency::Strict;
+    limit
+}
+
+fn client_of(harness: &Harness, owner: usize) -> Client {
+    (0..).map(|n| (0, n)).find(|client| harness.owner(*client) == owner).unwrap()
+}
+
+/// Sends one request, and returns the time until its decision.
+fn wait_of_request(harness: &mut Harness, node: usize, client: Client) -> Duration {
+    harness.waits.clear();
+    harness.request(node, client);
+    harness.finish_requests();
+    harness.waits.pop().unwrap_or_default()
+}
+
+/// Pauses each node for `pause_ms` of every `period_ms`, at evenly spread times. Meanwhile, four
+/// clients at a time each send 2.5 times their quota to the running nodes. Returns the number of clients.
+fn send_during_pauses(harness: &mut Harness, (pause_ms, period_ms): (u32, u32)) -> u32 {
+    const CLIENT_LIFETIME_MS: u32 = 3000;
+    let (nodes, generations) = (harness.serving_nodes().len() as u32, scaled(2, 5));
+    for ms in 0..generations * CLIENT_LIFETIME_MS {
+        for node in (0..nodes).filter(|node| ms % period_ms == node * period_ms / nodes) {
+            harness.freeze(node as usize, pause_ms * STEP);
+        }
+        if ms % 3 == 0 {
+            let node = *harness.serving_nodes().choose(&mut harness.fabric.rng).unwrap();
+            harness.request(node, (0, 4 * (ms / CLIENT_LIFETIME_MS) + ms % 4));
+        }
+        harness.step();
+    }
+    harness.finish_requests();
+    4 * generations
+}
+
+#[test]
+fn nodes_that_pause_in_turn_admit_exactly_the_quota() {
+    let schedules = [
+        (3, (500, 1000)),
+        (3, (500, 1500)),
+        (3, (200, 400)),
+        (3, (900, 1800)),
+        (2, (500, 1400)),
+        (5, (500, 1000)),
+    ];
+    for (nodes, timing) in cases(schedules) {
+        for limit in [strict(daily_window(QUOTA)), daily_window(QUOTA), bucket(QUOTA.into(), DAY)] {
+            let label = format!("{nodes} nodes, {timing:?}, {limit:?}");
+            let mut harness = settled(LAN, nodes, vec![limit]);
+            let clients = send_during_pauses(&mut harness, timing);
+            let harness::Totals { admitted, over_admitted, .. } = harness.totals;
+            assert_eq!((admitted, over_admitted), (u64::from(clients * QUOTA), 0), "{label}");
+        }
+    }
+}
+
+#[test]
+fn recall_waits_for_the_unreported_tokens_of_a_paused_node() {
+    // The timeout of the recall must not run while the owner is paused too.
+    for (owner_pause, holder_pause) in [(Duration::ZERO, SECOND), (1500 * STEP, 2150 * STEP)] {
+        let mut harness = settled(LAN, 3, vec![daily_window(1000)]);
+        let client = client_of(&harness, 0);
+        (0..15).for_each(|_| harness.request(2, client));
+        harness.freeze(2, holder_pause);
+        (0..1000).for_each(|_| harness.request(0, client));
+        (0..100).for_each(|_| harness.step());
+        harness.freeze(0, owner_pause);
+        harness.finish_requests();
+        assert_eq!(harness.totals.admitted, 1000, "{owner_pause:?}");
+    }
+}
+
+#[test]
+fn only_strict_limits_and_long_quotas_wait_for_a_dead_owner() {
+    let (long, short) = (1500 * STEP..LONGEST_WAIT, Duration::ZERO..200 * STEP);
+    // A quota of four has no leases, so every request queries the owner.
+    for (limit, expected) in [
+        (strict(bucket(4.0, 1.0)), long.clone()),
+        (bucket(4.0, 3600.0), long),
+        (bucket(4.0, 1800.0), short.clone()),
+    ] {
+        let mut harness = settled(LAN, 3, vec![limit.clone()]);
+        let client = client_of(&harness, 0);
+        harness.kill(0);
+        let waits = [(); 2].map(|()| wait_of_request(&mut harness, 1, client));
+        assert!(expected.contains(&waits[0]) && short.contains(&waits[1]), "{waits:?}, {limit:?}");
+        assert_eq!(harness.totals.admitted, 2);
+    }
+}
+
+/// For some clients, only the second limit has a dead owner.
+#[test]
+fn request_keeps_its_token_while_it_waits_for_the_owner_of_another_limit() {
+    const CLIENTS: u32 = 30;
+    let mut harness =
+        settled(LAN, 3, vec![strict(bucket(5.0, 3600.0)), strict(daily_window(QUOTA))]);
+    harness.kill(0);
+    for node in [1, 2] {
+        (0..5 * CLIENTS).for_each(|n| harness.request(node, (0, n % CLIENTS)));
+        (0..500).for_each(|_| harness.step());
+    }
+    harness.finish_requests();
+    assert_eq!(
+        (harness.totals.admitted, harness.totals.over_admitted),
+        (u64::from(5 * CLIENTS), 0)
+    );
+}
+
+/// The last node in rank must pass over five silent nodes.
+#[test]
+fn silent_stand_ins_do_not_extend_the_wait() {
+    let mut harness = settled(LAN, 6, vec![strict(daily_window(QUOTA))]);
+    for node in 0..6 {
+        harness.fabric.partition(&[node], &Vec::from_iter(0..node));
+    }
+    (0..6).for_each(|node| harness.request(node, (0, 0)));
+    harness.finish_requests();
+    assert!(harness.totals.longest_wait < LONGEST_WAIT, "{:?}", harness.waits);
+}
