@@ -70,8 +70,11 @@ impl PoolChoices {
             if !is_in_use
                 && !running.is_empty()
                 && let Some(choice) = inherited_choice(pool, &running, previous, change.map())
+                && self.issue(pool, choice)
             {
-                self.issue(pool, choice);
+                // The choice looks unused until `next` is published, so another thread may end it.
+                // `apply` then issues it again from the pool.
+                pool.follow_choice(stored.get(name).map_or(choice, |other| choice.max(*other)));
             }
         }
         dropped.retain(|name, _| stored.contains_key(name));
@@ -162,4 +165,44 @@ fn has_same_servers(left: &PoolPlan, right: &PoolPlan) -> bool {
         && left.backends == right.backends
         && left.role == right.role
         && left.check.kind == right.check.kind
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use tidegate_config::Plan;
+
+    use super::*;
+    use crate::change::build::offline::with_snapshot;
+    use crate::fixtures;
+
+    fn plan(name: &str) -> Plan {
+        let text = format!(
+            "rules: [{{ name: {name}, listen: '127.0.0.1:8000', \
+             backends: ['127.0.0.1:1', '127.0.0.1:2'], balance: active_standby }}]"
+        );
+        tidegate_config::parse(&text, "lb.yaml", Path::new("")).unwrap().plan
+    }
+
+    #[test]
+    fn renamed_pool_keeps_a_choice_that_ends_during_the_reload() {
+        let (old, new, overrides) = (plan("db"), plan("renamed"), fixtures::overrides());
+        let (choices, name) = (PoolChoices::new(Arc::clone(&overrides)), RuleName::from("renamed"));
+        let reload = |previous: &Snapshot, next: &Snapshot| {
+            let pool = next.active_standby_pools().next().unwrap();
+            let choice = Choice::first(pool.active_view().candidates[1].id);
+            overrides.issue_choice(time::now(), &RuleName::from("db"), choice).unwrap();
+
+            choices.inherit_at_reload(previous, next, &PlanChange::new(&old, &new));
+            // The periodic cleanup still sees the previous snapshot.
+            assert!(overrides.end_choice(time::now(), &name, choices.unused(previous)[&name]));
+            choices.apply(next);
+
+            assert_eq!(pool.active_view().active(), Some(choice.backend));
+            assert_eq!(choices.stored()[&name].backend, choice.backend);
+        };
+        with_snapshot(&old, |previous| with_snapshot(&new, |next| reload(previous, next)).unwrap())
+            .unwrap();
+    }
 }
