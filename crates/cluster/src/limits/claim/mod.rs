@@ -204,6 +204,14 @@ impl Claim {
         self.waiting.front().is_some_and(|waiter| now >= waiter.since + duration)
     }
 
+    /// Removes and returns the requests whose queries are tentative.
+    pub(super) fn take_tentative(&mut self) -> Vec<RequestId> {
+        let tentative = self.waiting.iter().filter(|waiter| waiter.terms.is_tentative);
+        let ids = tentative.map(|waiter| waiter.id).collect();
+        self.waiting.retain(|waiter| !waiter.terms.is_tentative);
+        ids
+    }
+
     /// Drops tokens and requests that have timed out, and returns those requests.
     pub(super) fn expire(
         &mut self,

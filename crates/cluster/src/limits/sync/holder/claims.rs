@@ -314,6 +314,12 @@ impl Holder {
         let round_trip = grantor.map_or(Duration::ZERO, |grantor| cx.transport.links.rtt(grantor));
         let max_wait = if *is_leased { max_leased_wait(round_trip) } else { MAX_WAIT };
         self.claims.replies.extend(claim.expire(now, max_wait).map(|id| (id, OwnerReply::Nobody)));
+        // A request acts only when it has the replies of all its limits. After a wait for a slow
+        // owner, a rejection by another limit would be late, and its bucket may have refilled.
+        if grantor.is_some_and(|grantor| !cx.is_responsive(grantor)) {
+            let tentative = claim.take_tentative().into_iter();
+            self.claims.replies.extend(tentative.map(|id| (id, OwnerReply::CONTESTED)));
+        }
         let cached = match claim.report.level {
             Some(level) => meter.burst() as f32 - level,
             // A report has no level before the first admission, but a stand-in may also need the

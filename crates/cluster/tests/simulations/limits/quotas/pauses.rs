@@ -118,6 +118,22 @@ fn request_keeps_its_token_while_it_waits_for_the_owner_of_another_limit() {
     );
 }
 
+/// The second limit would admit the request again by the time that the owner of the first is lost.
+#[test]
+fn rejection_does_not_wait_for_the_owner_of_another_limit() {
+    let limits = vec![strict(daily_window(QUOTA)), strict(bucket(4.0, 4.0))];
+    let mut harness = settled(LAN, 3, limits);
+    let clients: Vec<Client> =
+        (0..).map(|n| (0, n)).filter(|client| harness.owner(*client) == 0).take(8).collect();
+    clients.repeat(4).into_iter().for_each(|client| harness.request(1, client));
+    (0..50).for_each(|_| harness.step());
+    harness.kill(0);
+    clients.iter().for_each(|client| harness.request(2, *client));
+    harness.finish_requests();
+    assert!(harness.totals.rejected > 0);
+    assert_eq!(harness.totals.falsely_rejected, 0);
+}
+
 /// The last node in rank must pass over five silent nodes.
 #[test]
 fn silent_stand_ins_do_not_extend_the_wait() {
