@@ -53,6 +53,8 @@ pub(super) struct Claim {
     pub(super) report: UsageReport,
     /// Requests that wait for a token, oldest first.
     pub(super) waiting: VecDeque<Waiter>,
+    /// How long each of them may wait, as of the last call to [`Claim::expire`].
+    max_wait: Duration,
     /// When the tokens of each undecided request expire, and their number.
     held: VecDeque<(Instant, u32)>,
     /// The tokens that admitted requests of a metered limit hold until they are settled.
@@ -90,6 +92,7 @@ impl Claim {
         Claim {
             report,
             waiting: VecDeque::new(),
+            max_wait: Duration::ZERO,
             held: VecDeque::new(),
             unsettled: 0,
             is_probing: false,
@@ -218,6 +221,7 @@ impl Claim {
         now: Instant,
         max_wait: Duration,
     ) -> impl Iterator<Item = RequestId> {
+        self.max_wait = max_wait;
         self.held.retain(|(expires_at, _)| now < *expires_at);
         let expired = self.waiting.partition_point(|waiter| now >= waiter.since + max_wait);
         self.waiting.drain(..expired).map(|waiter| waiter.id)
@@ -318,6 +322,7 @@ impl Claim {
         let deadlines = [
             self.is_exchanging().then(|| now + RENEW_INTERVAL),
             must_retry.then_some(self.retry_at),
+            self.waiting.front().map(|waiter| waiter.since + self.max_wait),
             self.paced_until,
             self.report_at(),
             self.copy_at(),

@@ -1,6 +1,7 @@
 //! The pending requests to one peer, and their timers.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::Actor;
@@ -22,10 +23,16 @@ pub(super) const INITIAL_TIMEOUT: Duration = Duration::from_millis(250);
 pub(in crate::limits) const LOSS_TIMEOUT: Duration = Duration::from_millis(2200);
 /// The same in a large cluster, where a stand-in needs longer to notice further silent nodes.
 const PACED_LOSS_TIMEOUT: Duration = Duration::from_millis(1500);
+/// An owner in a large cluster stops waiting for a slow peer's lease this long before it is lost. Its
+/// nodes do not lose a peer at the same time, so a request may also wait for the peer elsewhere.
+const PACED_LEASE_MARGIN: Duration = Duration::from_millis(700);
 /// Silence before a response is late, plus two round trips. It allows four attempts.
 const LATE_AFTER: Duration = Duration::from_millis(35);
 /// Retransmission interval for an unresponsive peer.
 const PROBE_INTERVAL: Duration = Duration::from_millis(40);
+/// Relayed requests show a continuous silence if they are at most this far apart. In a cluster of ten
+/// nodes, a requester uses each relay every 640 ms.
+const MAX_RELAY_GAP: Duration = Duration::from_secs(1);
 /// Maximum requests retransmitted to a silent peer. The others wait until it responds.
 const MAX_BLIND_RETRANSMITS: usize = 3;
 
@@ -57,6 +64,8 @@ pub(super) struct Link {
     pub(super) waiting_since: Option<Instant>,
     pub(super) last_response: Option<Instant>,
     pub(super) rtt: Option<RoundTrip>,
+    /// The times at which this node has relayed requests to the peer since its last message.
+    pub(super) relayed: Option<RangeInclusive<Instant>>,
 }
 
 #[derive(Debug)]
@@ -86,18 +95,41 @@ impl Link {
         timeout.saturating_sub(self.rtt.map_or(Duration::ZERO, |rtt| 4 * rtt.smoothed))
     }
 
+    /// Whether the peer is slow, and a request still has time to wait for its recalled lease.
+    pub(super) fn is_lease_awaited(&self, now: Instant, pace: Pace) -> bool {
+        let Liveness::Slow { lost_at } = self.liveness else { return false };
+        pace.is_full() || now + PACED_LEASE_MARGIN < lost_at
+    }
+
     /// Records that the peer has missed its [deadline](Link::deadline).
     pub(super) fn record_timeout(&mut self, now: Instant, pace: Pace) {
         let lost_at = match self.liveness {
-            Liveness::Responsive => self.waiting_since.unwrap_or(now) + self.loss_timeout(pace),
+            Liveness::Responsive => self.silent_since(now) + self.loss_timeout(pace),
             Liveness::Slow { lost_at } => lost_at,
             Liveness::Lost => return,
         };
         self.liveness = if now < lost_at { Liveness::Slow { lost_at } } else { Liveness::Lost };
     }
 
+    /// Records that this node has relayed another node's request to the peer.
+    pub(super) fn record_relayed_request(&mut self, now: Instant) {
+        self.relayed = Some(self.relayed_since(now).unwrap_or(now)..=now);
+    }
+
+    /// When the peer's silence started. Relayed requests count too, so that all nodes lose a dead peer
+    /// at the same time. Otherwise, a request with several limits could wait for it on each owner.
+    fn silent_since(&self, now: Instant) -> Instant {
+        self.waiting_since.into_iter().chain(self.relayed_since(now)).min().unwrap_or(now)
+    }
+
+    fn relayed_since(&self, now: Instant) -> Option<Instant> {
+        let relayed = self.relayed.as_ref()?;
+        (now <= *relayed.end() + MAX_RELAY_GAP).then_some(*relayed.start())
+    }
+
     /// Keeps this node's own stall from counting as silence of the peer.
     pub(super) fn discount_stall(&mut self, stall: Duration) {
+        self.relayed = None;
         if let Liveness::Slow { lost_at } = &mut self.liveness {
             *lost_at += stall;
         }

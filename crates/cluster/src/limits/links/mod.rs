@@ -132,6 +132,11 @@ impl Links {
         self.peers.get(&peer).is_some_and(|link| matches!(link.liveness, Liveness::Slow { .. }))
     }
 
+    /// See [`Link::is_lease_awaited`].
+    pub(super) fn is_lease_awaited(&self, now: Instant, peer: Actor) -> bool {
+        self.peers.get(&peer).is_some_and(|link| link.is_lease_awaited(now, self.timing.pace))
+    }
+
     /// See [`Link::is_late`].
     pub(super) fn is_late(&self, now: Instant, peer: Actor) -> bool {
         self.peers.get(&peer).is_some_and(|link| link.is_late(now))
@@ -245,12 +250,20 @@ impl Links {
         message: UsageMessage,
         routes: &mut Routes,
     ) -> Option<Incoming> {
+        if let Some(link) = self.peers.get_mut(&sender) {
+            link.relayed = None;
+        }
         let (actor, via) = match message.relay {
             None => (sender, None),
             Some(Relay { from, to }) if to == self.local => (from, Some(sender)),
             Some(Relay { from, to }) => {
                 // Only the first hop relays, so a message cannot loop.
-                if from == sender && self.peers.contains_key(&to) {
+                if from == sender
+                    && let Some(link) = self.peers.get_mut(&to)
+                {
+                    if matches!(message.body, Body::Request(_)) {
+                        link.record_relayed_request(now);
+                    }
                     self.outbox.push(now, (to, Path::Direct), message, Urgency::Immediate);
                 }
                 return None;

@@ -330,6 +330,7 @@ impl Owner {
             // owner has no time left for it.
             if !cx.is_responsive(node) {
                 return cx.waits_for(key.0, node)
+                    && cx.transport.links.is_lease_awaited(now, node)
                     && cx.tables.is_primary(key)
                     && !cx.lost_owners.has_recent_failure(now);
             }

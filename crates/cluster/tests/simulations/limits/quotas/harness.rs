@@ -106,6 +106,8 @@ pub(super) struct Totals {
     /// quota.
     pub(super) violations: Vec<String>,
     pub(super) longest_wait: Duration,
+    /// The longest wait of any request, without the time for which its own node was paused.
+    pub(super) longest_unpaused_wait: Duration,
 }
 
 #[derive(Default)]
@@ -114,6 +116,8 @@ struct Node {
     routes: Vec<&'static RequestLimits>,
     /// The process accepts no requests before this time.
     paused_until: Option<Instant>,
+    /// The start and the end of each pause.
+    pauses: Vec<(Instant, Instant)>,
     serving: bool,
     usage_file: Option<Vec<u8>>,
 }
@@ -376,6 +380,7 @@ impl Harness {
     pub(super) fn freeze(&mut self, node: usize, duration: Duration) {
         self.fabric.stall(node, duration);
         self.nodes[node].paused_until = Some(self.fabric.now + duration);
+        self.nodes[node].pauses.push((self.fabric.now, self.fabric.now + duration));
     }
 
     /// Closes the listeners of `node`. Returns `true` once it has handed over its usage and exited.
@@ -625,6 +630,8 @@ impl Harness {
         }
         drop(request);
         self.fabric.wake_if_urgent(node);
+        let unpaused_wait = self.nodes[node].unpaused_time(since, self.fabric.now);
+        self.totals.longest_unpaused_wait = self.totals.longest_unpaused_wait.max(unpaused_wait);
         // A request that was frozen with its node was decided for an earlier time.
         let was_frozen = self.nodes[node].is_paused(since);
         if !was_frozen && self.fabric.now > since {
@@ -707,6 +714,14 @@ impl Harness {
 }
 
 impl Node {
+    /// The time from `start` to `end` in which the node was running.
+    fn unpaused_time(&self, start: Instant, end: Instant) -> Duration {
+        let overlap = |(from, until): &(Instant, Instant)| {
+            end.min(*until).saturating_duration_since(start.max(*from))
+        };
+        (end - start).saturating_sub(self.pauses.iter().map(overlap).sum())
+    }
+
     fn is_paused(&self, at: Instant) -> bool {
         self.paused_until.is_some_and(|until| at < until)
     }

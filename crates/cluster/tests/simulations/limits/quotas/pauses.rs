@@ -8,6 +8,8 @@ use super::*;
 const QUOTA: u32 = 100;
 /// Beyond this time, a request would soon be decided by the local table.
 const LONGEST_WAIT: Duration = Duration::from_millis(2400);
+/// The documented bound of any wait, and the step in which the harness delivers the reply.
+const MAX_WAIT: Duration = Duration::from_millis(2501);
 
 fn strict(mut limit: LimitPlan) -> LimitPlan {
     limit.sharing.consistency = Consistency::Strict;
@@ -35,8 +37,9 @@ fn send_during_pauses(harness: &mut Harness, (pause_ms, period_ms): (u32, u32)) 
         for node in (0..nodes).filter(|node| ms % period_ms == node * period_ms / nodes) {
             harness.freeze(node as usize, pause_ms * STEP);
         }
-        if ms % 3 == 0 {
-            let node = *harness.serving_nodes().choose(&mut harness.fabric.rng).unwrap();
+        if ms % 3 == 0
+            && let Some(&node) = harness.serving_nodes().choose(&mut harness.fabric.rng)
+        {
             harness.request(node, (0, 4 * (ms / CLIENT_LIFETIME_MS) + ms % 4));
         }
         harness.step();
@@ -62,8 +65,46 @@ fn nodes_that_pause_in_turn_admit_exactly_the_quota() {
             let clients = send_during_pauses(&mut harness, timing);
             let harness::Totals { admitted, over_admitted, .. } = harness.totals;
             assert_eq!((admitted, over_admitted), (u64::from(clients * QUOTA), 0), "{label}");
+            let wait = harness.totals.longest_unpaused_wait;
+            assert!(wait <= MAX_WAIT, "{wait:?}, {label}");
         }
     }
+}
+
+/// The nodes hardly ever run together, so the waits end only by their timeouts.
+#[test]
+fn wait_is_bounded_while_nodes_are_paused_most_of_the_time() {
+    for timing in cases([(1000, 1500), (660, 1000), (2000, 2300)]) {
+        for limit in [strict(daily_window(QUOTA)), daily_window(QUOTA)] {
+            let label = format!("{timing:?}, {limit:?}");
+            let mut harness = settled(LAN, 3, vec![limit]);
+            send_during_pauses(&mut harness, timing);
+            let wait = harness.totals.longest_unpaused_wait;
+            assert!(wait <= MAX_WAIT, "{wait:?}, {label}");
+        }
+    }
+}
+
+/// The stand-in falls silent just before it is needed, and it is too distant to time out soon.
+#[test]
+fn local_table_decides_when_the_maximum_wait_ends() {
+    let links = Links { latency: 80 * STEP, ..LAN };
+    let mut harness = settled(links, 3, vec![strict(daily_window(QUOTA))]);
+    let client =
+        (0..).map(|n| (0, n)).find(|client| harness.first_ranks(*client) == [0, 1]).unwrap();
+    harness.kill(0);
+    for ms in 0..2000 {
+        if ms % 37 == 0 {
+            harness.request(2, client);
+        }
+        if ms == 1500 {
+            harness.kill(1);
+        }
+        harness.step();
+    }
+    harness.finish_requests();
+    let wait = harness.totals.longest_wait;
+    assert!((LONGEST_WAIT..=MAX_WAIT).contains(&wait), "{wait:?}");
 }
 
 #[test]
@@ -132,6 +173,30 @@ fn rejection_does_not_wait_for_the_owner_of_another_limit() {
     harness.finish_requests();
     assert!(harness.totals.rejected > 0);
     assert_eq!(harness.totals.falsely_rejected, 0);
+}
+
+/// The requests wait for the owner of the first limit. They then need the second limit, whose owner
+/// may not have contacted the dead node yet, and must recall its lease.
+#[test]
+#[ignore = "slow without optimization"]
+fn request_with_several_limits_waits_only_once_for_a_dead_node() {
+    for nodes in cases([5, 3, 10, 30]) {
+        for attempt in 0..6 {
+            let limits = vec![strict(daily_window(QUOTA)), daily_window(QUOTA)];
+            let mut harness = settled(LAN, nodes, limits);
+            harness.wait_for_leases();
+            let mut clients = (0..).map(|n| (0, n)).filter(|client| harness.owner(*client) == 0);
+            let client = clients.nth(attempt).unwrap();
+            // The time until the node is declared failed depends on the phase of the probes.
+            (0..170 * attempt).for_each(|_| harness.step());
+            harness.kill(0);
+            (0..QUOTA).for_each(|_| harness.request(1, client));
+            harness.finish_requests();
+            let harness::Totals { admitted, longest_wait, .. } = harness.totals;
+            assert_eq!(admitted, u64::from(QUOTA));
+            assert!(longest_wait < LONGEST_WAIT, "{nodes} nodes, {client:?}: {longest_wait:?}");
+        }
+    }
 }
 
 /// The last node in rank must pass over five silent nodes.
