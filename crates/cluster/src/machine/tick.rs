@@ -71,7 +71,7 @@ impl GossipMachine {
     fn maintain(&mut self, now: Instant) {
         let pace = self.pace();
         if !pace.is_full() && self.churn.refutations.is_wave(now) {
-            self.driver.record_lag();
+            self.driver.record_lag(now);
         }
         self.limit_sync.set_pace(pace);
         self.ownership.routes.set_slowdown(pace.slowdown());

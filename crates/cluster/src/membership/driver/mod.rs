@@ -37,6 +37,9 @@ const SUSPECT_SCAN_INTERVAL: Duration = Duration::from_millis(100);
 const STALL_THRESHOLD: Duration = Duration::from_millis(250);
 /// A large cluster slows down earlier, because its background work can overload it.
 const LARGE_CLUSTER_LAG_THRESHOLD: Duration = Duration::from_millis(100);
+/// Suspects get more time for this long after [`Driver::record_lag`]. A slowdown causes fewer
+/// suspicions, and thus fewer refutations, so it can end while the peers are still starved.
+const LAG_MEMORY: Duration = Duration::from_secs(30);
 
 /// foca and its timers.
 pub struct Driver {
@@ -53,6 +56,8 @@ pub struct Driver {
     /// Peers' reports that other members are dead.
     pub death_reports: DeathReports,
     last_suspect_scan: Option<Instant>,
+    /// The time of the last call to [`Driver::record_lag`].
+    peers_lagged_at: Option<Instant>,
     /// The digest of the members' states when it was last taken.
     states_digest: u64,
     /// Whether foca has run since then.
@@ -151,6 +156,7 @@ impl Driver {
             suspicions: HashMap::new(),
             death_reports: DeathReports::default(),
             last_suspect_scan: None,
+            peers_lagged_at: None,
             states_digest: 0,
             is_digest_outdated: false,
             inbox,
@@ -191,8 +197,10 @@ impl Driver {
         self.effects.lag.slowdown()
     }
 
-    /// Makes the current probe round count as late.
-    pub(crate) fn record_lag(&mut self) {
+    /// Records that many peers lag. The current probe round counts as late, and suspects get more
+    /// time for [`LAG_MEMORY`].
+    pub(crate) fn record_lag(&mut self, now: Instant) {
+        self.peers_lagged_at = Some(now);
         self.effects.lag.record_delay();
     }
 
@@ -438,8 +446,8 @@ impl Driver {
                 if !self.is_suspect(&suspect) {
                     continue;
                 }
-                if self.extended_suspicion_timeout().is_some_and(|max| now < due.scheduled_at + max)
-                {
+                let timeout = self.extended_suspicion_timeout(now);
+                if timeout.is_some_and(|timeout| now < due.scheduled_at + timeout) {
                     self.effects.timers.push(
                         due.scheduled_at,
                         now + SUSPECT_WARNING_INTERVAL,
@@ -473,8 +481,9 @@ impl Driver {
     }
 
     /// The suspicion timeout while the cluster lags or local health is poor, or else `None`.
-    fn extended_suspicion_timeout(&self) -> Option<Duration> {
-        let is_extended = self.health.score() > 0 || self.slowdown() > 1;
+    fn extended_suspicion_timeout(&self, now: Instant) -> Option<Duration> {
+        let peers_may_lag = self.peers_lagged_at.is_some_and(|at| now < at + LAG_MEMORY);
+        let is_extended = self.health.score() > 0 || self.slowdown() > 1 || peers_may_lag;
         is_extended.then(|| self.config.suspect_to_down_after * (2 * self.slowdown()).max(4))
     }
 

@@ -112,7 +112,8 @@ fn loss_of_a_third_of_the_nodes_fails_no_other_node() {
 #[test]
 #[ignore = "slow without optimization"]
 fn prompt_nodes_slow_down_for_starved_nodes() {
-    for seed in cases([1, 2, 3]) {
+    // With seed 3, the slowdown of a prompt node ends in the middle of a stall.
+    for seed in cases([3, 1, 2]) {
         let mut sim = start(seed, 40, 2.0);
         wait(&mut sim, 30 * SECOND, is_whole);
         sim.run(10 * SECOND);
