@@ -134,6 +134,7 @@ impl Survey {
     }
 
     /// Stops counting `count` connections as closed, because their ends have not been reset yet.
+    #[cfg(feature = "node")]
     pub(crate) fn postpone_kills(&self, count: u64) {
         let mut state = self.state.lock();
         state.matched = state.matched.saturating_sub(count);
@@ -141,6 +142,7 @@ impl Survey {
     }
 
     /// Counts `count` of the postponed connections as closed.
+    #[cfg(feature = "node")]
     pub(crate) fn confirm_kills(&self, count: u64) {
         let mut state = self.state.lock();
         state.unreported = state.unreported.saturating_sub(count);
