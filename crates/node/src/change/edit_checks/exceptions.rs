@@ -145,13 +145,17 @@ impl Comparison<'_> {
     fn exposes_more(&mut self, earlier: &PublicSetting, lifted: &LiftedProtection) -> bool {
         let (before, after) = (self.before, self.after);
         let protected = Vec::from_iter(after.of_route(lifted.protected));
+        let is_general =
+            protected.iter().all(|plan| plan.path == PathPattern::Any && plan.methods.is_empty());
         after.indexes(lifted.winner).any(|index| {
             let winner = &after.plans[index];
-            // An entry for one path names the public resource, such as `/healthz`. An entry within
-            // the protected route states an exception for exactly that route.
-            if matches!(winner.path, PathPattern::Exact(_))
-                || !self.search.exists(&[winner], &protected)
-            {
+            // An entry for one path names a public resource, such as `/healthz`. A route for all
+            // paths and methods, such as a canary, was not written to protect that resource.
+            if matches!(winner.path, PathPattern::Exact(_)) && is_general {
+                return false;
+            }
+            // An entry within the protected route states an exception for exactly that route.
+            if !self.search.exists(&[winner], &protected) {
                 return false;
             }
             let known = earlier.lifted.iter().flat_map(|known| before.of_route(known.protected));
@@ -270,5 +274,7 @@ mod tests {
             let added = format!("{{ match: {{ query: {{ canary: '1' }} }}, APP, {setting} }}");
             assert_verdict(&keys(path, ""), &keys(path, &added), is_rejected);
         }
+        let deletes = format!("{{ match: {{ method: DELETE }}, APP, {AUTH} }}");
+        assert_verdict(&keys("path", ""), &keys("path", &deletes), true);
     }
 }
