@@ -30,6 +30,9 @@ pub(super) fn descriptors_run_out() -> Replay {
     let node = start_node("n", &format!("rules: [{{ {rule} }}]"));
     let timeline = Timeline::from_healthy(&[&node]);
     let pid = node.api_view("status")["pid"].as_u64().unwrap() as u32;
+    // The node detects a shortage by its lowest free number, so these sessions fill the gaps.
+    let _sessions =
+        [(); 8].map(|()| (TcpStream::connect(listen).unwrap(), backend.accept().unwrap()));
     set_limit(pid, count_open(pid) + 8);
     wait_for_metric(&node, "tidegate_descriptor_shortage", &[], |is_short| is_short > 0.0);
     let _clients: Vec<_> = (0..64).map(|_| TcpStream::connect(listen).unwrap()).collect();
