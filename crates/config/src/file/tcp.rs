@@ -1,7 +1,7 @@
 //! The `tcp:` section.
 
 use super::*;
-use crate::schema::parsers::keepalive_time;
+use crate::schema::parsers::{keepalive_idle_time, keepalive_time};
 
 section! {
     struct Tcp {
@@ -15,7 +15,7 @@ section! {
 section! {
     /// The kernel accepts whole seconds up to 32767, and at most 127 probes.
     struct Keepalive {
-        idle: Scalar<Duration> = seconds(60) => optional(Text(keepalive_time));
+        idle: Scalar<Duration> = seconds(60) => optional(Text(keepalive_idle_time));
         interval: Scalar<Duration> = seconds(10) => optional(Text(keepalive_time));
         count: u32 = 6 => optional(Int(1, 127));
     }

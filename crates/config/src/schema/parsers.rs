@@ -104,6 +104,12 @@ pub(crate) fn keepalive_time(text: &str) -> Result<(), Problem> {
     Ok(())
 }
 
+/// Like [`keepalive_time`], but also accepts zero, which disables keepalive.
+pub(crate) fn keepalive_idle_time(text: &str) -> Result<(), Problem> {
+    let duration = read_duration(text, Duration::ZERO..=Duration::MAX);
+    if duration.is_ok_and(|duration| duration.is_zero()) { Ok(()) } else { keepalive_time(text) }
+}
+
 /// Checks that `text` is a nonzero byte size, as a traffic limit requires.
 pub(crate) fn bytes(text: &str) -> Result<(), Problem> {
     let zero = Problem::new(

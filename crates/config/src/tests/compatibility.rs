@@ -18,3 +18,10 @@ fn disabled_http_sections_are_valid_on_a_tcp_rule() {
     }
     assert!(error_lines(&rule("compression: {}"))[0].contains("not supported on a TCP rule"));
 }
+
+#[test]
+fn only_the_keepalive_idle_time_can_be_zero() {
+    let config = |key: &str| format!("tcp: {{ keepalive: {{ {key}: 0s }} }}\n{}", rule(""));
+    assert!(load_valid(&config("idle")).plan.tcp.keepalive.idle.is_zero());
+    assert!(error_lines(&config("interval"))[0].contains("out of range"));
+}

@@ -14,6 +14,9 @@ use super::compact::Timestamp;
 /// How long only the client is challenged. The backend's challenge is a SYN, which a firewall that
 /// has forgotten the connection takes for a new one.
 const BACKEND_CHALLENGE_DELAY: Duration = Duration::from_millis(500);
+/// How long the node captures a response. A captured ACK is dropped, so a capture that stayed in
+/// place would later take a window update or a probe of that end.
+const CAPTURE_TIME: Duration = Duration::from_secs(1);
 /// A challenge and a keepalive probe can both be pending.
 const MAX_EXPECTED: u8 = 2;
 
@@ -23,13 +26,15 @@ pub(super) struct Watch {
     numbers: Option<Numbers>,
     peers: [Peer; 2],
     challenges: u8,
+    /// When the last signal was sent, until its captures have been withdrawn.
+    signaled_at: Option<Timestamp>,
 }
 
 /// The next action for a flow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
     Wait,
-    /// Send each end its signal, if it has one.
+    /// Capture the [awaited](Watch::awaited) ends, and send each end its signal, if it has one.
     Send([Option<Signal>; 2]),
     /// This end has not responded to its keepalive probes.
     Lost(End),
@@ -47,6 +52,8 @@ struct Peer {
     injected: u8,
     /// The responses that this end owes, which are not activity.
     expected: u8,
+    /// Whether the end's next segment is probably the response to a signal.
+    is_awaited: bool,
     was_active: bool,
     /// The latest acknowledgment number in a segment of this end.
     acknowledgment: Option<u32>,
@@ -61,10 +68,11 @@ impl Watch {
             unanswered: 0,
             injected: 0,
             expected: 0,
+            is_awaited: false,
             was_active: false,
             acknowledgment: None,
         };
-        Watch { numbers: None, peers: [peer; 2], challenges: 0 }
+        Watch { numbers: None, peers: [peer; 2], challenges: 0, signaled_at: None }
     }
 
     /// Records the new `packets` of each end. Returns whether any of them was not caused by a probe.
@@ -86,6 +94,7 @@ impl Watch {
     /// Records a captured segment.
     pub(super) fn receive(&mut self, sender: End, content: Content, now: Instant) {
         let peer = &mut self.peers[sender as usize];
+        peer.is_awaited = false;
         if let Content::Numbers(numbers) = content {
             peer.hear(now);
             peer.acknowledgment = Some(numbers.acknowledgment);
@@ -99,6 +108,24 @@ impl Watch {
 
     /// Returns the next action. Call it after [`Watch::count`], and when the numbers become known.
     pub(super) fn step(&mut self, settings: Keepalive, now: Instant) -> Step {
+        let is_expired = self.signaled_at.is_some_and(|at| now >= at.get() + CAPTURE_TIME);
+        if is_expired {
+            self.peers.iter_mut().for_each(|peer| peer.is_awaited = false);
+        }
+        match self.probe(settings, now) {
+            Step::Wait if is_expired => {
+                self.signaled_at = None;
+                Step::Send([None; 2])
+            }
+            step @ Step::Send(_) => {
+                self.signaled_at = Some(now.into());
+                step
+            }
+            step => step,
+        }
+    }
+
+    fn probe(&mut self, settings: Keepalive, now: Instant) -> Step {
         let mut signals = [None; 2];
         for end in End::BOTH {
             let Some(numbers) = self.numbers(end) else { return self.challenge(settings, now) };
@@ -134,9 +161,9 @@ impl Watch {
         self.numbers.map(|numbers| if end == End::Client { numbers } else { numbers.mirrored() })
     }
 
-    /// Whether each end owes a response.
+    /// Whether the next segment of each end is to be captured.
     pub(super) fn awaited(&self) -> [bool; 2] {
-        self.peers.map(|peer| peer.expected > 0)
+        self.peers.map(|peer| peer.is_awaited)
     }
 
     /// Whether a challenge is pending. A reset in response to it has the wrong sequence number for
@@ -192,6 +219,7 @@ impl Peer {
 
     fn expect_response(&mut self) {
         self.expected = (self.expected + 1).min(MAX_EXPECTED);
+        self.is_awaited = true;
     }
 
     /// The challenge replaces one probe if it has used up that probe's time.

@@ -71,6 +71,23 @@ fn probes_leave_the_rate_limited_response_to_the_probes_of_the_ends() {
 }
 
 #[test]
+fn capture_ends_with_the_response_or_soon_after_the_probe() {
+    for drops_challenges in [[false, false], [true, false], [true, true]] {
+        let mut bench = connected(Duration::ZERO);
+        bench.kernel().drops_challenges = drops_challenges;
+        while bench.kernel().signals.is_empty() {
+            bench.wait(SECOND / 10);
+        }
+        if drops_challenges[End::Client as usize] {
+            bench.wait(4 * SECOND);
+        } else {
+            bench.wait(SECOND / 2);
+        }
+        assert_eq!(bench.kernel().is_captured, [false; 2], "{drops_challenges:?}");
+    }
+}
+
+#[test]
 fn flow_with_two_dead_ends_is_cut() {
     let mut bench = connected(Duration::ZERO);
     bench.kernel().is_dead = [true; 2];

@@ -34,6 +34,8 @@ pub(super) struct Model {
     pub(super) is_dead: [bool; 2],
     /// Whether the firewalls of the clients and of the backends drop challenges.
     pub(super) drops_challenges: [bool; 2],
+    /// Whether the next segments of the clients and of the backends are captured.
+    pub(super) is_captured: [bool; 2],
     /// All signals that the node has sent.
     pub(super) signals: Vec<(End, Signal)>,
     /// The events that the next import causes.
@@ -275,6 +277,9 @@ impl Kernel for Rc<RefCell<Model>> {
     }
 
     fn capture(&mut self, captures: &[Capture]) -> io::Result<HashSet<FlowKey>> {
+        if let Some(capture) = captures.last() {
+            self.borrow_mut().is_captured = capture.ends;
+        }
         let has_entry =
             |it: &&Capture| it.is_cut || self.borrow().entries.contains_key(&it.flow.key);
         Ok(captures.iter().filter(has_entry).map(|capture| capture.flow.key).collect())
@@ -293,6 +298,7 @@ impl Kernel for Rc<RefCell<Model>> {
         };
         if responds && !model.is_dead[index] {
             model.count_segment(key, receiver);
+            model.is_captured[index] = false;
             let content = Content::Numbers(numbers_of(receiver));
             model.segments.push(Segment { key, sender: receiver, content });
         }
