@@ -78,6 +78,7 @@ impl Watch {
     /// Records the new `packets` of each end. Returns whether any of them was not caused by a probe.
     pub(super) fn count(&mut self, packets: [u64; 2], now: Instant) -> bool {
         let mut is_active = false;
+        let is_response_due = self.signaled_at.is_some_and(|at| now < at.get() + CAPTURE_TIME);
         for (peer, packets) in self.peers.iter_mut().zip(packets) {
             let received = packets.saturating_sub(std::mem::take(&mut peer.injected).into());
             if received > 0 {
@@ -87,6 +88,10 @@ impl Watch {
                 (peer.was_active, is_active) = (true, true);
             }
             peer.expected = peer.expected.saturating_sub(received.try_into().unwrap_or(u8::MAX));
+            // A firewall may have dropped the signal, and later packets are then the end's own.
+            if !is_response_due {
+                peer.expected = 0;
+            }
         }
         is_active
     }

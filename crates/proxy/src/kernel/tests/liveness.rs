@@ -88,6 +88,20 @@ fn capture_ends_with_the_response_or_soon_after_the_probe() {
 }
 
 #[test]
+fn rare_traffic_postpones_the_idle_timeout_although_challenges_are_dropped() {
+    let mut bench = connected(3 * DEAD_TIME);
+    bench.kernel().drops_challenges = [true; 2];
+    bench.kernel().accepts_node = true;
+    for _ in 0..3 {
+        bench.wait(2 * DEAD_TIME);
+        assert!(bench.lines().is_empty());
+        for end in End::BOTH {
+            bench.kernel().count_segment(tcp(1, 1), end);
+        }
+    }
+}
+
+#[test]
 fn flow_with_two_dead_ends_is_cut() {
     let mut bench = connected(Duration::ZERO);
     bench.kernel().is_dead = [true; 2];
